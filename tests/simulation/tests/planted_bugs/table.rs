@@ -109,7 +109,7 @@ table! {
         "finds a difference", "panic", "cannot open", "two lease holders",
     ];
     log_truncated_before_flush: 0, ANY, ["cannot open"];
-    log_kept_on_resume: 47, ANY, ["cannot open"];
+    log_kept_on_resume: 64, ANY, ["cannot open"];
     reset_not_synced: 1, FIRST_SEEDS, ["before it is durable"];
     snapshot_ahead_of_data: 1, ANY, [
         "although it was",
@@ -137,7 +137,7 @@ table! {
     gap_serves_old_snapshot: 0, SLOW_SCANS, ["misses the marker", "wrote it at", "in total"];
     pd_log_truncated_before_sync: 0, ANY, ["cannot open"];
     pd_old_state_kept: 1, ANY, ["has a different state", "cannot open", "do not converge"];
-    pd_log_kept_on_resume: 30, ANY, ["cannot open"];
+    pd_log_kept_on_resume: 48, ANY, ["cannot open"];
     pd_lost_member_counts: 10, ANY, [
         "has a different state", "timestamp", "two leaders", "cannot open", "do not converge",
         "not linearizable", "panic", "map",
@@ -155,7 +155,7 @@ table! {
     version_before_lock: 4, ANY, TORN_READ;
     secondary_not_rolled_back: 25, ANY, PARTIAL_COMMIT;
     stale_lock_decides: 1, CLIENT_GO, PARTIAL_COMMIT;
-    max_ts_kept_over_merge: 123, REPLICA_READS, ["although it was read"];
+    max_ts_kept_over_merge: 91, REPLICA_READS, ["although it was read"];
     waiter_not_woken: 2, ANY, ["which is unlocked there"];
     old_start_accepted: 0, LATE_COMMIT, ["lost update"];
     relock_accepted: 0, RELOCK, ["lost update"];
@@ -198,7 +198,7 @@ table! {
     status_keeps_max_ts: 9, CLIENT_GO, ["had passed its lock"];
     wait_outlives_hibernation: 54, FIRST_IDLE, ["unanswered"];
     upload_unconfirmed: 11, BACKUP, ["is missing"];
-    manifest_overwritten: 0, BACKUP, ["is not in the catalog"];
+    manifest_overwritten: 3, BACKUP, ["is not in the catalog"];
     pins_ignored: 2, BACKUP, ["the restore fails"];
     ingest_ignores_fence: 1, BACKUP, ["overwrites a later write"];
     ttl_extended: 0, BACKUP, ["expiry"];
@@ -207,7 +207,7 @@ table! {
     cluster_unchecked: 0, BACKUP, ["another cluster"];
     barrier_omitted: 2, BACKUP, ["too old"];
     reads_ignore_fence: 0, BACKUP, ["during the restore"];
-    export_rereads_engine: 2, BACKUP, ["at the backup's timestamp"];
+    export_rereads_engine: 0, BACKUP, ["at the backup's timestamp"];
     recovery_drops_log_tail: 1, RECOVERY, ["which a survivor held"];
     survivor_not_clipped: 0, RECOVERY, ["overlap"];
     lost_store_accepted: 0, RECOVERY, ["lost stores have returned"];
@@ -251,8 +251,8 @@ table! {
     base_backdated: 1, POINT_IN_TIME, WRONG_RESTORE;
     range_delete_skipped: 1, POINT_IN_TIME, WRONG_RESTORE;
     merge_drops_versions: 1, POINT_IN_TIME, WRONG_RESTORE;
-    parent_pruned: 0, POINT_IN_TIME, ["is not in the catalog"];
-    garbage_ignores_pins: 13, POINT_IN_TIME, ["do not catch up", "the restore fails", "is advertised but unreadable"];
+    parent_pruned: 2, POINT_IN_TIME, ["is not in the catalog"];
+    garbage_ignores_pins: 26, POINT_IN_TIME, ["do not catch up", "the restore fails", "is advertised but unreadable"];
     ingest_limit_too_low: 2, OPERATOR, ["the restore fails after deleting keys"];
     oldest_time_for_all: 1, OPERATOR, ["but the later time"];
     schedule_keep_ignored: 0, OPERATOR, ["was pruned although"];
@@ -261,7 +261,7 @@ table! {
     orphan_lock_kept: 0, TENANTS, ["GC does not advance"];
     foreign_region_named: 0, TENANTS, ["apart"];
     etcd_batch_unconfirmed: 0, DEPOSED_LEADER, ["not linearizable"];
-    etcd_barrier_joined: 4, ETCD, ["not linearizable"];
+    etcd_barrier_joined: 6, ETCD, ["not linearizable"];
     etcd_cleans_out_of_order: 0, ETCD, ["differs from the model", "cannot follow", "the log is corrupt"];
     // A put's lease is part of its row's key, so its value cannot be found either.
     etcd_load_needs_grant: 0, ETCD, ["differs from the model", "is missing", "the cleaner leaves"];
