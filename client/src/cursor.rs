@@ -3,7 +3,7 @@
 //! The position is a key rather than a region, so splits and merges do not disturb a scan. A full
 //! page moves it past the last key, and a short page moves it to the region's boundary. The page
 //! size adapts to the values, aiming at [`PAGE_BYTES`]. A store ends a page at that size in any case, but TiKV
-//! only counts its pairs.
+//! only counts its pairs. A store also ends a page after [`PAGE_ROWS`], and then names the last key that it covers.
 
 use crate::keyspace::Keyspace;
 use crate::routing::cache::Route;
@@ -19,6 +19,8 @@ const PAGE_FIRST_LIMITED: u32 = 1024;
 /// The maximum number of pairs in a page, as in TiKV's clients.
 const PAGE_MAX: u32 = 10_240;
 pub(crate) const PAGE_BYTES: u32 = 1024 * 1024;
+/// The stored rows that one request may pass. A scan behind many deleted or expired keys thus advances with each request.
+pub(crate) const PAGE_ROWS: u32 = 32_768;
 
 pub(crate) struct Cursor {
     /// The remaining range, in wire keys.
@@ -98,12 +100,13 @@ impl Cursor {
     }
 
     /// Moves past a page and returns the range that the page covers. A page that has ended early needs its own length as
-    /// the `limit`, or the rest of the region would be skipped.
+    /// the `limit`, or the store's `last_key`. Otherwise the rest of the region would be skipped.
     pub(crate) fn advance(
         &mut self,
         keyspace: &Keyspace,
         pairs: &[KvPair],
         limit: usize,
+        last_key: Option<&Bytes>,
         route: &Route,
     ) -> KeyRange {
         let bytes = pairs.iter().map(|pair| pair.key.len() + pair.value.len());
@@ -114,16 +117,16 @@ impl Cursor {
             self.page = (self.page * 2).min(PAGE_MAX);
         }
         let mut covered = self.left.clone();
-        if let Some(last) = pairs.last()
-            && pairs.len() >= limit
-        {
-            // After a full page, the region may have more keys.
+        // The caller may have shortened the page, so its last pair comes first.
+        let last_pair = pairs.last().filter(|_| pairs.len() >= limit);
+        if let Some(last) = last_pair.map(|pair| &pair.key).or(last_key) {
+            // The region may have more keys.
             if self.reverse {
                 // No key precedes the empty key, and as an end bound it would mean infinity.
-                self.done |= last.key.is_empty();
-                self.left.end = last.key.clone();
+                self.done |= last.is_empty();
+                self.left.end = last.clone();
             } else {
-                self.left.start = after(&last.key);
+                self.left.start = after(last);
             }
         } else if self.reverse {
             let boundary = keyspace.decode_boundary(&route.region.start_key);

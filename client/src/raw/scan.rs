@@ -4,7 +4,7 @@
 //! the store rejects as too large is retried with half the limit.
 
 use super::{Pair, RawClient, no_pair_error, range};
-use crate::cursor::{Cursor, PAGE_BYTES};
+use crate::cursor::{Cursor, PAGE_BYTES, PAGE_ROWS};
 use crate::error::{Error, Result};
 use crate::key::{Prefix, owned};
 use crate::routing::Router;
@@ -204,6 +204,7 @@ impl Scan {
                     end_key,
                     limit: limit as u32,
                     bytes_limit: PAGE_BYTES,
+                    rows_limit: PAGE_ROWS,
                     key_only: self.options.keys_only,
                     reverse: self.options.reverse,
                     ..Default::default()
@@ -217,8 +218,13 @@ impl Scan {
             limit = response.kvs.len();
         }
         self.remaining -= response.kvs.len().min(self.remaining);
-        self.cursor
-            .advance(&self.router.keyspace, &response.kvs, limit, &route);
+        self.cursor.advance(
+            &self.router.keyspace,
+            &response.kvs,
+            limit,
+            response.last_key.as_ref(),
+            &route,
+        );
         Ok(self.pairs(response.kvs))
     }
 

@@ -2,7 +2,7 @@
 
 use super::snapshot::Snapshot;
 use super::{TransactionResult, without_effect};
-use crate::cursor::{Cursor, PAGE_BYTES};
+use crate::cursor::{Cursor, PAGE_BYTES, PAGE_ROWS};
 use crate::error::Error;
 use crate::raw::ScanOptions;
 use crate::routing::expect;
@@ -56,6 +56,7 @@ impl Pages {
                     end_key,
                     limit: limit as u32,
                     bytes_limit: PAGE_BYTES,
+                    rows_limit: PAGE_ROWS,
                     version: self.snapshot.timestamp().version(),
                     key_only: self.options.keys_only,
                     reverse: self.options.reverse,
@@ -88,9 +89,13 @@ impl Pages {
                 limit = locked;
             }
             let keyspace = &self.snapshot.shared.router.keyspace;
-            let covered = self
-                .cursor
-                .advance(keyspace, &response.pairs, limit, &route);
+            let covered = self.cursor.advance(
+                keyspace,
+                &response.pairs,
+                limit,
+                response.last_key.as_ref(),
+                &route,
+            );
             if first_lock.is_some() {
                 // More locks may follow, and the rest of each such page is read in vain.
                 self.cursor.shrink_page(4 * limit);

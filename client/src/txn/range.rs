@@ -98,7 +98,7 @@ impl TransactionClient {
                     |error| error.abort,
                 ),
             })?;
-            cursor.advance(keyspace, &[], 1, &route);
+            cursor.advance(keyspace, &[], 1, None, &route);
         }
         Ok(total)
     }

@@ -9,7 +9,7 @@
 use super::lock_resolver::{Caller, Resolution, has_expired};
 use super::pessimistic::{NO_WAIT, keep_alive};
 use super::{Transaction, TransactionError, TransactionResult, without_effect};
-use crate::cursor::{Cursor, PAGE_BYTES};
+use crate::cursor::{Cursor, PAGE_BYTES, PAGE_ROWS};
 use crate::key::Prefix;
 use crate::planted::{self, Planted};
 use crate::raw::Pair;
@@ -107,6 +107,7 @@ impl Transaction {
                 end_key,
                 limit: WINDOW_KEYS as u32,
                 bytes_limit: PAGE_BYTES,
+                rows_limit: PAGE_ROWS,
                 version,
                 key_only: true,
                 ..Default::default()
@@ -126,7 +127,13 @@ impl Transaction {
         } else {
             WINDOW_KEYS
         };
-        let covered = cursor.advance(&router.keyspace, &response.pairs, limit, &route);
+        let covered = cursor.advance(
+            &router.keyspace,
+            &response.pairs,
+            limit,
+            response.last_key.as_ref(),
+            &route,
+        );
         let mut keys = BTreeSet::from_iter(response.pairs.into_iter().map(|pair| pair.key));
 
         let target = Target::At(router.keyspace.routing_key(&covered.start));

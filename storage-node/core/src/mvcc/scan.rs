@@ -1,8 +1,10 @@
 //! `KvScan` and `KvScanLock`: range reads of MVCC versions and of locks.
 //!
-//! Only `limit` ends a page early, because clients take a short page for the end of the region. A
-//! scan therefore reads batches of keys until the page is full: sampling, committed deletions and
-//! expiry leave keys out.
+//! TiKV's clients take a short page for the end of the region. A scan therefore reads batches of keys
+//! until the page is full: sampling, committed deletions and expiry leave keys out.
+//!
+//! Behind a million such keys, that takes longer than a client waits, and every attempt would start
+//! again. With `rows_limit`, the page ends earlier, and names the last key that it covers.
 
 use super::errors::{lock_info, newer_than_read};
 use super::format::{self, Content, Version, split_ts, versioned};
@@ -39,6 +41,24 @@ enum Row {
     Lock(Box<LockRecord>, LockCheck),
 }
 
+/// The rows of consecutive keys, in scan order.
+struct Batch {
+    rows: Vec<(Bytes, Row)>,
+    /// The last key that it covers, or `None` if it covers its whole range.
+    last: Option<Bytes>,
+}
+
+impl Batch {
+    /// Ends the batch with its `wanted`th row, if it has as many.
+    fn limited(mut self, wanted: usize) -> Self {
+        if let Some((last, _)) = self.rows.get(wanted - 1) {
+            self.last = Some(last.clone());
+            self.rows.truncate(wanted);
+        }
+        self
+    }
+}
+
 /// The progress of one `KvScan`.
 struct Page<'a> {
     request: &'a ScanRequest,
@@ -47,11 +67,15 @@ struct Page<'a> {
     result: ReadResult<'a>,
     /// Values found so far, including those that sampling has left out.
     values: u64,
+    /// What remains of the request's `rows_limit`.
+    rows_left: usize,
+    /// The client's key at which that limit has ended the page.
+    last_key: Option<Bytes>,
 }
 
 impl Page<'_> {
     fn remaining(&self) -> usize {
-        if self.result.is_full() {
+        if self.result.is_full() || self.last_key.is_some() {
             return 0;
         }
         self.request.limit as usize - self.result.pairs.len()
@@ -99,6 +123,11 @@ impl MvccReader<'_> {
             direction,
             result: ReadResult::new(self.caller).with_bytes_limit(request.bytes_limit),
             values: 0,
+            rows_left: match request.rows_limit {
+                0 => usize::MAX,
+                limit => limit as usize,
+            },
+            last_key: None,
         };
         for part in parts {
             if let Some(conflict) = self.fill(&mut page, part)? {
@@ -111,6 +140,7 @@ impl MvccReader<'_> {
         Ok(ScanResponse {
             is_full: page.result.is_full(),
             pairs: page.result.pairs,
+            last_key: page.last_key,
             ..Default::default()
         })
     }
@@ -125,10 +155,9 @@ impl MvccReader<'_> {
         let mut wanted = page.remaining().saturating_mul(page.step() as usize);
         while page.remaining() > 0 && !range.is_empty() {
             wanted = wanted.min(BATCH_MAX);
-            let batch = self.batch(&range, page.direction, page.read, wanted)?;
-            let last = batch.get(wanted - 1).map(|(key, _)| key.clone());
-            let mut values = self.long_values(&batch, page.request);
-            for (key, row) in batch {
+            let batch = self.batch(&range, page, wanted)?;
+            let mut values = self.long_values(&batch.rows, page.request);
+            for (key, row) in batch.rows {
                 if page.remaining() == 0 {
                     break;
                 }
@@ -138,10 +167,16 @@ impl MvccReader<'_> {
                     found => page.add(user_key, found)?,
                 }
             }
-            match (last, page.direction) {
-                (None, _) => break,
-                (Some(last), Direction::Forward) => range.start = after_versions(&last),
-                (Some(last), Direction::Backward) => range.end = last,
+            let Some(last) = batch.last else {
+                break;
+            };
+            // A page that is full has not taken the whole batch, and ends with its last pair instead.
+            if page.rows_left == 0 && page.remaining() > 0 {
+                page.last_key = Some(client_key(&last)?);
+            }
+            match page.direction {
+                Direction::Forward => range.start = after_versions(&last),
+                Direction::Backward => range.end = last,
             }
             wanted *= 2;
         }
@@ -210,15 +245,16 @@ impl MvccReader<'_> {
     fn batch(
         &self,
         range: &KeyRange,
-        direction: Direction,
-        read: ReadOptions<'_>,
+        page: &mut Page<'_>,
         wanted: usize,
-    ) -> Result<Vec<(Bytes, Row)>, ReadError> {
-        let versions = self.versions(range, direction, read, wanted)?;
+    ) -> Result<Batch, ReadError> {
+        let direction = page.direction;
+        let read = page.read;
+        let versions = self.versions(range, page, wanted)?;
         let mut range = range.clone();
-        match (versions.get(wanted - 1), direction) {
-            (Some((last, _)), Direction::Forward) => range.end = after_versions(last),
-            (Some((last, _)), Direction::Backward) => range.start = last.clone(),
+        match (&versions.last, direction) {
+            (Some(last), Direction::Forward) => range.end = after_versions(last),
+            (Some(last), Direction::Backward) => range.start = last.clone(),
             (None, _) => {}
         }
         let mut locks = BTreeMap::new();
@@ -241,25 +277,31 @@ impl MvccReader<'_> {
             return Ok(versions);
         }
         // A lock replaces the version of its key.
-        let mut rows = BTreeMap::from_iter(versions);
+        let mut rows = BTreeMap::from_iter(versions.rows);
         rows.append(&mut locks);
-        Ok(match direction {
-            Direction::Forward => rows.into_iter().take(wanted).collect(),
-            Direction::Backward => rows.into_iter().rev().take(wanted).collect(),
-        })
+        let mut rows = Vec::from_iter(rows);
+        if direction == Direction::Backward {
+            rows.reverse();
+        }
+        let last = versions.last;
+        Ok(Batch { rows, last }.limited(wanted))
     }
 
-    /// The versions that the read sees of the first `wanted` keys that have one.
+    /// The versions that the read sees of the first `wanted` keys that have one, or of fewer once the page has read
+    /// its limit of rows.
     fn versions(
         &self,
         range: &KeyRange,
-        direction: Direction,
-        read: ReadOptions<'_>,
+        page: &mut Page<'_>,
         wanted: usize,
-    ) -> Result<Vec<(Bytes, Row)>, ReadError> {
+    ) -> Result<Batch, ReadError> {
+        let direction = page.direction;
+        let read = page.read;
+        let rows_left = &mut page.rows_left;
+        let mut last = None;
         let mut found = Vec::with_capacity(wanted.min(KEYS_EXPECTED_MAX));
         let mut range = range.clone();
-        while found.len() < wanted && !range.is_empty() {
+        while found.len() < wanted && last.is_none() && !range.is_empty() {
             let mut picker = VersionPicker {
                 read,
                 key: BytesMut::new(),
@@ -276,9 +318,15 @@ impl MvccReader<'_> {
                 key_of: Some(|stored_key| split_ts(stored_key).0),
             };
             self.each_row(&page, |stored_key, stored| {
+                let (key, superseded) = split_ts(stored_key);
+                // The page must end between two keys, and cover at least one.
+                if *rows_left == 0 && picker.steps > 0 && picker.key[..] != *key {
+                    last = Some(Bytes::copy_from_slice(&picker.key));
+                    return Ok(Step::Stop);
+                }
+                *rows_left = rows_left.saturating_sub(1);
                 let version =
                     Version::decode(stored).map_err(|error| corrupt(stored_key, &error))?;
-                let (key, superseded) = split_ts(stored_key);
                 // The latest version hides all others from the reads at or after it.
                 let step = match (superseded, &version.content) {
                     (Some(_), _) => Step::Superseded,
@@ -302,13 +350,15 @@ impl MvccReader<'_> {
             // The version that the read sees may be among those that the scan has not reached.
             picker.candidate = read.version_of(&KeyReader::new(self.snapshot, &picker.key))?;
             found.extend(picker.end());
+            if *rows_left == 0 {
+                last = Some(Bytes::copy_from_slice(&picker.key));
+            }
             match direction {
                 Direction::Forward => range.start = after_versions(&picker.key),
                 Direction::Backward => range.end = picker.key.freeze(),
             }
         }
-        found.truncate(wanted);
-        Ok(found)
+        Ok(Batch { rows: found, last }.limited(wanted))
     }
 
     /// `KvScanLock`: the locks of transactions that began at or before `max_version`.

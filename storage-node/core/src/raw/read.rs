@@ -103,6 +103,18 @@ fn key_space(context: Option<&Context>, cf: &str) -> Result<KeySpace, Invalid> {
     KeySpace::of(context.unwrap_or(&Context::default()), cf)
 }
 
+/// A visit of the live pairs in a range of stored keys.
+#[derive(Clone, Copy)]
+struct Walk<'a> {
+    keys: KeySpace,
+    range: &'a KeyRange,
+    direction: Direction,
+    /// The number of pairs after which its visitor is likely to stop.
+    limit: u32,
+    /// The number of expired keys after which it ends, or 0.
+    expired_limit: u32,
+}
+
 impl RawReader<'_> {
     fn new_result(&self) -> ReadResult<'_> {
         ReadResult::new(self.caller)
@@ -192,15 +204,16 @@ impl RawReader<'_> {
             )
         };
         let mut result = self.new_result().with_bytes_limit(request.bytes_limit);
-        self.collect(
+        let walk = Walk {
             keys,
-            &range,
+            range: &range,
             direction,
-            request.limit,
-            request.key_only,
-            &mut result,
-        )?;
+            limit: request.limit,
+            expired_limit: request.rows_limit,
+        };
+        let last_key = self.collect(walk, request.key_only, &mut result)?;
         Ok(RawScanResponse {
+            last_key,
             is_full: result.is_full(),
             kvs: result.pairs,
             ..Default::default()
@@ -240,14 +253,14 @@ impl RawReader<'_> {
                     Invalid("Invalid KeyRanges: a start is not below its end".into()).into(),
                 );
             }
-            self.collect(
+            let walk = Walk {
                 keys,
-                &stored,
+                range: &stored,
                 direction,
-                request.each_limit,
-                request.key_only,
-                &mut result,
-            )?;
+                limit: request.each_limit,
+                expired_limit: 0,
+            };
+            self.collect(walk, request.key_only, &mut result)?;
         }
         Ok(RawBatchScanResponse {
             kvs: result.pairs,
@@ -269,41 +282,40 @@ impl RawReader<'_> {
         let mut response = RawChecksumResponse::default();
         for range in &request.ranges {
             let stored = keys.stored_range(&range.start_key, &range.end_key);
-            self.walk(
+            let walk = Walk {
                 keys,
-                &stored,
-                Direction::Forward,
-                u32::MAX,
-                &mut |key, value| {
-                    let mut digest = CRC64.digest();
-                    digest.update(key);
-                    digest.update(value);
-                    response.checksum ^= digest.finalize();
-                    response.total_kvs += 1;
-                    response.total_bytes += (key.len() + value.len()) as u64;
-                    ControlFlow::Continue(())
-                },
-            )?;
+                range: &stored,
+                direction: Direction::Forward,
+                limit: u32::MAX,
+                expired_limit: 0,
+            };
+            self.walk(walk, &mut |key, value| {
+                let mut digest = CRC64.digest();
+                digest.update(key);
+                digest.update(value);
+                response.checksum ^= digest.finalize();
+                response.total_kvs += 1;
+                response.total_bytes += (key.len() + value.len()) as u64;
+                ControlFlow::Continue(())
+            })?;
         }
         Ok(response)
     }
 
+    /// Adds a walk's pairs to the result, and returns the key at which its limit of expired keys has ended it.
     fn collect(
         &self,
-        keys: KeySpace,
-        range: &KeyRange,
-        direction: Direction,
-        limit: u32,
+        walk: Walk<'_>,
         key_only: bool,
         result: &mut ReadResult<'_>,
-    ) -> Result<(), ReadError> {
-        let mut left = limit;
+    ) -> Result<Option<Bytes>, ReadError> {
+        let mut left = walk.limit;
         if left == 0 {
-            return Ok(());
+            return Ok(None);
         }
         let mut pushed = Ok(());
         result.pairs.reserve(left.min(PAIRS_EXPECTED_MAX) as usize);
-        self.walk(keys, range, direction, limit, &mut |key, value| {
+        let last_key = self.walk(walk, &mut |key, value| {
             let returned: &[u8] = if key_only { &[] } else { value };
             let (key, value) = result.packer.pack(key, returned, left);
             pushed = result.push(key, value);
@@ -314,23 +326,20 @@ impl RawReader<'_> {
                 ControlFlow::Continue(())
             }
         })?;
-        pushed
+        pushed?;
+        Ok(last_key)
     }
 
-    /// Visits the live pairs of a range inside the region, keys in the caller's form. The visitor is likely to stop
-    /// after `limit` pairs.
-    fn walk(
-        &self,
-        keys: KeySpace,
-        range: &KeyRange,
-        direction: Direction,
-        limit: u32,
-        visit: &mut Visitor<'_>,
-    ) -> Result<(), ReadError> {
-        let KeyRange { start, end } = range.intersect(self.region.range());
+    /// Visits the live pairs of a range inside the region, keys in the caller's form. Returns the key at which the limit
+    /// of expired keys has ended it.
+    fn walk(&self, walk: Walk<'_>, visit: &mut Visitor<'_>) -> Result<Option<Bytes>, ReadError> {
+        let keys = walk.keys;
+        let KeyRange { start, end } = walk.range.intersect(self.region.range());
         if !end.is_empty() && start >= end {
-            return Ok(());
+            return Ok(None);
         }
+        let mut expired = 0;
+        let mut last_key = None;
         let mut failure: Option<ReadError> = None;
         let mut scratch = BytesMut::new();
         let mut unchecked_bytes = 0;
@@ -338,8 +347,8 @@ impl RawReader<'_> {
             family: keys.family(),
             start: &start,
             end: &end,
-            direction,
-            keys: limit as usize,
+            direction: walk.direction,
+            keys: walk.limit as usize,
             as_of: self.clock_ms,
             key_of: None,
         };
@@ -354,9 +363,13 @@ impl RawReader<'_> {
             }
             let value = match RawValue::parse(stored) {
                 Ok((_, expires @ Some(expires_ms))) if !layout::is_live(expires, self.clock_ms) => {
-                    return Step::Deleted(expires_ms);
+                    expired += 1;
+                    if expired != u64::from(walk.expired_limit) {
+                        return Step::Deleted(expires_ms);
+                    }
+                    None
                 }
-                Ok((value, _)) => value,
+                Ok((value, _)) => Some(value),
                 Err(error) => {
                     failure = Some(corrupt(key, error).into());
                     return Step::Stop;
@@ -366,11 +379,15 @@ impl RawReader<'_> {
                 failure = Some(corrupt(key, "no memcomparable encoding").into());
                 return Step::Stop;
             };
+            let Some(value) = value else {
+                last_key = Some(Bytes::copy_from_slice(client_key));
+                return Step::Stop;
+            };
             match visit(client_key, value) {
                 ControlFlow::Continue(()) => Step::Live,
                 ControlFlow::Break(()) => Step::Stop,
             }
         })?;
-        failure.map_or(Ok(()), Err)
+        failure.map_or(Ok(last_key), Err)
     }
 }

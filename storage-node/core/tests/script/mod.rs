@@ -554,6 +554,7 @@ impl Script {
                 cf,
                 key_only,
                 bytes_limit: 0,
+                rows_limit: 0,
             }
             .into(),
             "delete_range" => RawDeleteRangeRequest {

@@ -153,6 +153,7 @@ fn read(command: &str, fields: Fields<'_>, context: Option<Box<Context>>) -> Sto
             reverse: fields.flag("reverse"),
             sample_step: fields.number("sample_step"),
             bytes_limit: 0,
+            rows_limit: 0,
         }),
         _ => StoreRequest::KvScanLock(ScanLockRequest {
             context,

@@ -1,8 +1,9 @@
 //! The deletion, checksum and size of a range.
 
 use crate::{SECOND, assert_fails, put, split, start, text};
+use futures::TryStreamExt;
 use std::time::Duration;
-use yadkv_client::Transaction;
+use yadkv_client::{Pair, ScanOptions, Transaction};
 
 #[tokio::test]
 async fn a_prefix_is_deleted_across_pages_and_regions_and_older_snapshots_keep_it() {
@@ -57,4 +58,46 @@ async fn a_range_deletion_waits_for_a_lock_and_conflicts_with_a_reader() {
     deletion.await.unwrap().unwrap();
     reader.put("copy", "entry").unwrap();
     assert_fails(reader.commit().await, "conflict");
+}
+
+/// The stores end a page after 32,768 rows, even if it has no pair yet.
+#[tokio::test]
+async fn scans_and_deletions_continue_behind_more_expired_keys_than_a_request_reads() {
+    let (cluster, db) = start().await;
+    let raw = cluster.client().raw();
+    let expired = Vec::from_iter((0..34_000).map(|number| format!("q/{number:05}")));
+    for keys in expired.chunks(8500) {
+        let put_all = async |transaction: Transaction| {
+            let put_key = |key| transaction.put_with_ttl(key, "", SECOND);
+            keys.iter().try_for_each(put_key)
+        };
+        db.run(put_all).await.unwrap();
+        let pairs = keys.iter().map(|key| (key, "", SECOND));
+        raw.batch_put_with_ttl(pairs).await.unwrap();
+    }
+    cluster.advance(3 * SECOND).await;
+    for key in ["q/", "q/end"] {
+        put(&db, key, "", Duration::ZERO).await;
+        raw.put(key, "").await.unwrap();
+    }
+    let keys = |pairs: Vec<Pair>| Vec::from_iter(pairs.into_iter().map(|pair| pair.key));
+
+    let transaction = db.begin().await.unwrap();
+    for (reverse, expected) in [(false, ["q/", "q/end"]), (true, ["q/end", "q/"])] {
+        let options = ScanOptions {
+            reverse,
+            ..ScanOptions::default()
+        };
+        let pairs = transaction.scan_prefix("q/", options).try_collect().await;
+        assert_eq!(keys(pairs.unwrap()), expected);
+        let pairs = raw.scan_all("q/", "q0", options).await;
+        assert_eq!(keys(pairs.unwrap()), expected);
+    }
+    let jobs = transaction.scan_skip_locked("q/", 2).await;
+    assert_eq!(keys(jobs.unwrap()), ["q/", "q/end"]);
+    transaction.commit().await.unwrap();
+
+    // The first request finds nothing to delete.
+    db.delete_range("q/0", "q0").await.unwrap();
+    assert_eq!(text(&db, "q/end").await, None);
 }

@@ -206,8 +206,14 @@ pub(super) fn evaluate(
     earliest_ts: Option<Ts>,
 ) -> Result<WriteResult, ReadError> {
     let wrap = StoreResponse::KvPrewrite;
+    // Without it, the client of a range deletion would leave out the rest of the region.
+    let deletion = request.range_deletion.as_ref();
+    let next_key = deletion.and_then(|deletion| deletion.next_key.clone());
     if is_empty_range(request) {
-        return Ok(WriteResult::unchanged(wrap(PrewriteResponse::default())));
+        return Ok(WriteResult::unchanged(wrap(PrewriteResponse {
+            next_key,
+            ..Default::default()
+        })));
     }
     // The time for expiry, which is as close to the commit as the request knows.
     let now =
@@ -293,10 +299,7 @@ pub(super) fn evaluate(
     let response = match mode {
         CommitMode::OnePc(one_pc_commit_ts) => PrewriteResponse {
             one_pc_commit_ts: one_pc_commit_ts.0,
-            next_key: request
-                .range_deletion
-                .as_ref()
-                .and_then(|deletion| deletion.next_key.clone()),
+            next_key,
             ..Default::default()
         },
         // A lock resolver sees only the locks, so a request that only checks keys must not report

@@ -18,6 +18,8 @@ const ENTRY_BYTES_PER_KEY: usize = 2048;
 const ENTRY_BYTES_PER_KEY_BYTE: usize = 8;
 /// The region's other writes wait behind a request, whatever the size of an entry.
 const KEYS_MAX: usize = 4096;
+/// The rows that one request reads to find those keys, many of which may be deleted or expired already.
+const ROWS_MAX: u32 = 32_768;
 
 /// Refuses a range deletion that could leave locks, or that names keys which its range does not authorize.
 pub fn check(request: &PrewriteRequest) -> Result<(), Invalid> {
@@ -60,6 +62,7 @@ pub fn find(
         limit: limit as u32,
         bytes_limit: (entry_bytes_max / ENTRY_BYTES_PER_KEY_BYTE).min(SMALL_RESPONSE_BYTES_MAX)
             as u32,
+        rows_limit: ROWS_MAX,
         version: request.start_version,
         key_only: true,
         ..ScanRequest::default()
@@ -72,11 +75,12 @@ pub fn find(
         caller: &|_| {},
     };
     let page = reader.scan(&scan)?;
-    let last = page
-        .pairs
-        .last()
-        .filter(|_| page.is_full || page.pairs.len() >= limit);
-    deletion.next_key = last.map(|last| Bytes::from([&last.key[..], &[0]].concat()));
+    let last = if page.is_full || page.pairs.len() >= limit {
+        page.pairs.last().map(|pair| &pair.key)
+    } else {
+        page.last_key.as_ref()
+    };
+    deletion.next_key = last.map(|last| Bytes::from([&last[..], &[0]].concat()));
     let delete = |pair: KvPair| Mutation {
         op: Op::Del as i32,
         key: pair.key,

@@ -258,6 +258,10 @@ impl Fixture {
         let response = self
             .read(|reader| reader.scan(&request))
             .expect("a valid scan");
+        for rows_limit in [1, 2, 40] {
+            let pairs = self.scan_in_parts(request.clone(), rows_limit);
+            assert_eq!(pairs, response.pairs, "with {rows_limit} rows in a part");
+        }
         let formatted = response.pairs.iter().map(|pair| {
             let name = char::from(pair.key[4]);
             match &pair.error {
@@ -266,6 +270,26 @@ impl Fixture {
             }
         });
         formatted.collect::<Vec<_>>().join(" ")
+    }
+
+    /// Continues a scan whenever its limit of rows has ended a page.
+    fn scan_in_parts(&self, mut request: ScanRequest, rows_limit: u32) -> Vec<KvPair> {
+        request.rows_limit = rows_limit;
+        let mut pairs = Vec::new();
+        loop {
+            let response = self.read(|reader| reader.scan(&request));
+            let response = response.expect("a valid scan");
+            request.limit -= response.pairs.len() as u32;
+            pairs.extend(response.pairs);
+            let Some(last) = response.last_key else {
+                return pairs;
+            };
+            request.start_key = if request.reverse {
+                last
+            } else {
+                [&last[..], &[0]].concat().into()
+            };
+        }
     }
 }
 

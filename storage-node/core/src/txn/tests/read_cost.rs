@@ -1,7 +1,9 @@
 //! Tests of the rows that scans visit, and of the disk reads for which batch gets wait.
 
 use super::*;
+use crate::raw::keys::KeySpace;
 use crate::raw::read::RawReader;
+use crate::region::layout::RawValue;
 use crate::request::read_result::ReadError;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -150,6 +152,76 @@ fn a_scan_seeks_past_the_versions_of_a_hot_key() {
         let response = snapshot.read(&fixture, |reader| reader.scan(&request));
         assert_eq!(response.expect("a valid scan").pairs.len(), 3);
         assert!(snapshot.scanned.get() < 40, "{:?} rows", snapshot.scanned);
+    }
+}
+
+#[test]
+fn a_page_ends_among_deleted_keys_at_its_limit_of_rows() {
+    let fixture = Fixture::new();
+    for name in 1..=100 {
+        write_version(&fixture, name, 6);
+        write_version(&fixture, name, 7);
+    }
+    for (start, end, last) in [(0, 255, 10), (255, 0, 91)] {
+        let request = ScanRequest {
+            context: context(),
+            start_key: key(start),
+            end_key: key(end),
+            reverse: start > end,
+            limit: 1,
+            rows_limit: 20,
+            version: 100,
+            ..Default::default()
+        };
+        let snapshot = ColdSnapshot::new(&fixture);
+        let response = snapshot.read(&fixture, |reader| reader.scan(&request));
+        let response = response.expect("a valid scan");
+        assert_eq!(
+            (response.pairs, response.last_key),
+            (vec![], Some(key(last)))
+        );
+        assert_eq!(snapshot.scanned.get(), 21);
+    }
+}
+
+#[test]
+fn a_raw_page_ends_among_expired_keys_at_its_limit_of_rows() {
+    let fixture = Fixture::new();
+    let raw_key = |name: u8| Bytes::from(vec![b'r', 0, 0, 0, name]);
+    let keys = KeySpace::of(&context().expect("a context"), "").expect("API V2");
+    let mut batch = WriteBatch::new();
+    for name in 1..=100 {
+        batch.put(
+            keys.family(),
+            keys.stored(&raw_key(name)).expect("a valid key"),
+            RawValue::encode(b"", Some(1)),
+        );
+    }
+    fixture
+        .engine
+        .write(batch, Durability::Buffered)
+        .expect("a write");
+    let reader = RawReader {
+        snapshot: &*fixture.engine.snapshot(),
+        region: &fixture.region,
+        clock_ms: 2,
+        caller: &|_: StoreResponse| {},
+    };
+    for (start, end, last) in [(0, 255, 20), (255, 0, 81)] {
+        let request = RawScanRequest {
+            context: context(),
+            start_key: raw_key(start),
+            end_key: raw_key(end),
+            reverse: start > end,
+            limit: 1,
+            rows_limit: 20,
+            ..Default::default()
+        };
+        let response = reader.scan(&request).expect("a valid scan");
+        assert_eq!(
+            (response.kvs, response.last_key),
+            (vec![], Some(raw_key(last)))
+        );
     }
 }
 
