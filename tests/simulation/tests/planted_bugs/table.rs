@@ -85,7 +85,7 @@ table! {
     restarted_voter_votes: 94, ANY, ["two lease holders", "not linearizable", "timestamp"];
     lease_kept_after_transfer: 3, ANY, ["two lease holders", "not linearizable"];
     vote_before_hard_state: 31, ANY, ["two leaders", "applies a different entry", "two lease holders", "although it was committed"];
-    unknown_size_reported: 19, ANY, ["it has"];
+    unknown_size_reported: 39, ANY, ["it has"];
     hibernates_with_pending_ttl: 30, ANY, ["had a TTL"];
     // In an idle phase the bug shows differently, as an isolated leader that does not step down.
     liveness_renews_lease: 3, BUSY, ["two lease holders", "not linearizable"];
@@ -104,7 +104,7 @@ table! {
         "not linearizable", "do not converge", "finds a difference", "panic",
         "although it was committed at",
     ];
-    split_not_synced: 9, ANY, [
+    split_not_synced: 15, ANY, [
         "not linearizable", "two leaders", "applies a different entry", "do not converge",
         "finds a difference", "panic", "cannot open", "two lease holders",
     ];
@@ -188,7 +188,7 @@ table! {
     lease_taken_early: 0, SERVICE, ["two clients hold the lease"];
     fence_not_validated: 0, SERVICE, ["commits after a takeover"];
     read_below_safe_point: 8, ANY, TORN_READ;
-    read_only_result_unconfirmed: 315, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
+    read_only_result_unconfirmed: 347, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
     resolved_one_page: 11, REPLICA_READS, ["although all its locks"];
     gc_without_latch: 5, ANY, PARTIAL_COMMIT;
     cleanup_of_async_primary: 0, ANY, PARTIAL_COMMIT;
@@ -196,7 +196,7 @@ table! {
     pessimistic_lock_decides: 1, CLIENT_GO, ["although"];
     async_commit_decided_early: 1, CLIENT_GO, ["although"];
     status_keeps_max_ts: 9, CLIENT_GO, ["had passed its lock"];
-    wait_outlives_hibernation: 54, FIRST_IDLE, ["unanswered"];
+    wait_outlives_hibernation: 30, FIRST_IDLE, ["unanswered"];
     upload_unconfirmed: 11, BACKUP, ["is missing"];
     manifest_overwritten: 3, BACKUP, ["is not in the catalog"];
     pins_ignored: 2, BACKUP, ["the restore fails"];
@@ -256,7 +256,7 @@ table! {
     ingest_limit_too_low: 2, OPERATOR, ["the restore fails after deleting keys"];
     oldest_time_for_all: 1, OPERATOR, ["but the later time"];
     schedule_keep_ignored: 0, OPERATOR, ["was pruned although"];
-    prune_trusts_newest: 47, OPERATOR, ["the newest intact time"];
+    prune_trusts_newest: 51, OPERATOR, ["the newest intact time"];
     status_shared_by_timestamp: 1, TENANTS, ["although"];
     orphan_lock_kept: 0, TENANTS, ["GC does not advance"];
     foreign_region_named: 0, TENANTS, ["apart"];
