@@ -4,6 +4,7 @@
 
 mod backup;
 mod jobs;
+mod locks;
 mod split;
 
 use crate::error::Result;
@@ -19,12 +20,8 @@ use crate::runtime::Runtime;
 use bytes::Bytes;
 use std::sync::Arc;
 use yadkv_proto::api::{GetRegionById, PdRequest, StoreResponse};
-use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::{CheckRegionRequest, CheckRegionResponse};
 use yadkv_proto::{codec, kvrpcpb, metapb, pdpb};
-
-/// The page size of `ScanLock` requests.
-const LOCKS_MAX: u32 = 1024;
 
 /// A client for inspecting and administering the cluster. It is cheap to clone.
 ///
@@ -253,83 +250,6 @@ impl AdminClient {
             _ => "the store sent a response of the wrong type".to_owned(),
         };
         Err(crate::Error::Refused { call: CALL, reason })
-    }
-
-    /// Returns up to `limit` transaction locks from all keyspaces, in key order.
-    ///
-    /// ```no_run
-    /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {
-    /// for lock in admin.locks(100).await? {
-    ///     println!("{:?} is locked since {}", lock.key, lock.lock_version);
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn locks(&self, limit: usize) -> Result<Vec<kvrpcpb::LockInfo>> {
-        self.locks_in(KeyRange::default(), limit).await
-    }
-
-    /// Returns the locks in the regions of a range of routing keys.
-    #[cfg_attr(feature = "internal", visibility::make(pub))]
-    pub(crate) async fn locks_in(
-        &self,
-        range: KeyRange,
-        limit: usize,
-    ) -> Result<Vec<kvrpcpb::LockInfo>> {
-        Ok(self.list_locks(range, limit).await?.locks)
-    }
-
-    /// As [`Self::locks_in`], but also says whether the caller's grants may hide some locks.
-    #[cfg_attr(feature = "internal", visibility::make(pub))]
-    pub(crate) async fn list_locks(
-        &self,
-        range: KeyRange,
-        limit: usize,
-    ) -> Result<kvrpcpb::ScanLockResponse> {
-        let mut budget = self.router.budget("locks", Effect::Read);
-        let mut is_incomplete = false;
-        let mut locks = Vec::new();
-        let mut start_key = Bytes::new();
-        let mut place = range.start.clone();
-        while locks.len() < limit {
-            let page =
-                u32::try_from(limit - locks.len()).map_or(LOCKS_MAX, |rest| rest.min(LOCKS_MAX));
-            let request = |context, _: &Route| {
-                kvrpcpb::ScanLockRequest {
-                    context: Some(context),
-                    max_version: u64::MAX,
-                    start_key: start_key.clone(),
-                    limit: page,
-                    ..Default::default()
-                }
-                .into()
-            };
-            let at = Target::At(place);
-            let (route, response) = self.router.send(&mut budget, &at, request).await?;
-            let response: kvrpcpb::ScanLockResponse = expect(&budget, response)?;
-            if let Some(error) = response.error {
-                return Err(budget.refused(error.abort));
-            }
-            let is_full = response.locks.len() >= page as usize;
-            locks.extend(response.locks);
-            is_incomplete |= response.is_incomplete;
-            if let Some(last) = locks.last().filter(|_| is_full) {
-                start_key = Bytes::from([&last.key[..], &[0]].concat());
-                place = codec::encode(&start_key);
-            } else {
-                start_key = Bytes::new();
-                place = route.range().end.clone();
-            }
-            if place.is_empty() || !range.contains(&place) {
-                break;
-            }
-            budget.renew(&self.options);
-        }
-        Ok(kvrpcpb::ScanLockResponse {
-            locks,
-            is_incomplete,
-            ..Default::default()
-        })
     }
 
     /// Returns a key's lock, MVCC versions and rollback records.
