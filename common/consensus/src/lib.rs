@@ -34,6 +34,7 @@
 #![allow(rustdoc::private_intra_doc_links)]
 
 pub mod chunk;
+mod conf_changes;
 pub mod config;
 pub mod election;
 pub mod entry_cache;

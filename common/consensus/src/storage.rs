@@ -10,6 +10,7 @@
 //!
 //! A snapshot here is only the applied index, term and membership. The caller sends the data.
 
+use crate::conf_changes::ConfChanges;
 use crate::entry_cache::EntryCache;
 use crate::error::OpenError;
 use crate::layout::{self, HardState, Truncated};
@@ -17,15 +18,17 @@ use crate::log_store::LogStore;
 use crate::message;
 use crate::terms::Terms;
 use crate::{Members, config::Config};
-use raft::eraftpb::{ConfState, Entry, Snapshot};
+use raft::eraftpb::{ConfState, Entry, EntryType, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::ops::ControlFlow;
 use yadkv_engine::{Direction, WriteBatch};
 use yadkv_proto::id::{Index, RegionId, Term};
 
 /// The limit on entries preallocated for a read, which may stop early at its byte limit.
 const PREALLOCATE_MAX: u64 = 64;
+/// The size of one read in a search for conf changes.
+const SEARCH_BYTES: u64 = 1 << 20;
 
 /// The log, hard state and members of one group.
 pub(crate) struct GroupLog {
@@ -39,6 +42,7 @@ pub(crate) struct GroupLog {
     truncated: Truncated,
     terms: Terms,
     cache: EntryCache,
+    conf_changes: RefCell<ConfChanges>,
     /// The first corruption found, which is never cleared.
     corruption: OnceCell<String>,
 }
@@ -71,10 +75,12 @@ impl GroupLog {
             hard_state,
             truncated,
             terms: Terms::new(truncated.index, truncated.term),
+            conf_changes: RefCell::new(ConfChanges::new(truncated.index)),
             corruption: OnceCell::new(),
         };
         if let Some(last) = log.read_last()? {
             log.terms = Terms::new(Index(last.index), Term(last.term));
+            log.conf_changes = RefCell::new(ConfChanges::new(Index(last.index)));
         }
         hard_state.commit = hard_state.commit.max(applied);
         log.hard_state = hard_state;
@@ -111,6 +117,7 @@ impl GroupLog {
 
     pub(crate) fn applied(&mut self, index: Index) {
         self.applied = index;
+        self.conf_changes.get_mut().forget_up_to(index);
     }
 
     pub(crate) fn set_members(&mut self, members: &Members) {
@@ -143,6 +150,8 @@ impl GroupLog {
             let value = layout::encode_entry(message::entry_out(entry.clone()));
             batch.put_value(layout::LOG, key, value);
             self.terms.append(Index(entry.index), Term(entry.term));
+            let conf_changes = self.conf_changes.get_mut();
+            conf_changes.append(Index(entry.index), is_conf_change(entry));
         }
         for index in self.terms.last().0 + 1..=old_last {
             batch.delete(layout::LOG, layout::entry_key(self.group, Index(index)));
@@ -270,6 +279,29 @@ impl GroupLog {
         entries
     }
 
+    /// Returns the first conf change in `low..high`. The entries from before a restart are read once, piece by piece.
+    fn find_conf_change(&self, low: Index, high: Index) -> Option<Entry> {
+        let mut conf_changes = self.conf_changes.borrow_mut();
+        let known_from = conf_changes.known_from();
+        if low < known_from {
+            let mut found = Vec::new();
+            let mut next = low;
+            while next < known_from {
+                let piece = self.read(next, known_from, SEARCH_BYTES);
+                // Without an entry the log is corrupt, which has been recorded.
+                next = Index(piece.last()?.index).next();
+                let changes = piece.iter().filter(|entry| is_conf_change(entry));
+                found.extend(changes.map(|entry| Index(entry.index)));
+            }
+            conf_changes.learn(low, found);
+        }
+        let index = conf_changes.first_in(low, high)?;
+        match self.cache.get(index) {
+            Some(entry) => Some(entry.clone()),
+            None => self.read(index, index.next(), u64::MAX).pop(),
+        }
+    }
+
     fn read_last(&self) -> Result<Option<Entry>, OpenError> {
         let mut last = None;
         let start = layout::entry_key(self.group, self.truncated.index.next());
@@ -323,7 +355,13 @@ impl Storage for GroupLog {
             high <= self.terms.last().0 + 1,
             "raft-rs asks only for entries that it has handed over"
         );
-        let bytes_max = max_size.into().unwrap_or(u64::MAX);
+        // raft-rs reads without a limit only to look for a conf change (`hup` and `maybe_commit_by_vote`). It accepts a
+        // short result, but then leaves out its unstable entries, which `Node::step` checks instead.
+        let Some(bytes_max) = max_size.into() else {
+            return Ok(Vec::from_iter(
+                self.find_conf_change(Index(low), Index(high)),
+            ));
+        };
         let cached = self.cache.first().map_or(high, |first| first.0.min(high));
         let mut entries = Vec::new();
         if low < cached {
@@ -387,6 +425,10 @@ fn decode(key: &[u8], value: &[u8], index: Index) -> Result<Entry, String> {
         return Err(format!("entry {index} is missing"));
     }
     message::entry_in(entry).map_err(|error| format!("entry {index}: {error}"))
+}
+
+pub(crate) fn is_conf_change(entry: &Entry) -> bool {
+    entry.get_entry_type() != EntryType::EntryNormal
 }
 
 fn size(entry: &Entry) -> u64 {

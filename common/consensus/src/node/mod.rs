@@ -27,7 +27,7 @@ use crate::message;
 use crate::planted::{self, Planted};
 use crate::read_index::{ReadToken, Reads};
 use crate::ready::{Role, RoleChange};
-use crate::storage::GroupLog;
+use crate::storage::{GroupLog, is_conf_change};
 use crate::validate::{self, View};
 use bytes::Bytes;
 use raft::RawNode;
@@ -168,6 +168,12 @@ impl Node {
         // This must precede the step. raft-rs suppresses votes only by its count of ticks, which is too coarse to
         // protect a lease.
         self.election.admit(kind, &message, self.term(), now)?;
+        // raft-rs must not campaign before it has applied a committed conf change. Its own search leaves out the entries
+        // that it has not handed to the log, and every other campaign waits for those.
+        let unstable = self.raw.raft.raft_log.unstable_entries();
+        if kind == MessageType::MsgTimeoutNow && unstable.iter().any(is_conf_change) {
+            return Err(StepError::Stale("a conf change is not written yet"));
+        }
         if kind == MessageType::MsgAppend {
             self.delay_commit(&mut message, now);
         }
