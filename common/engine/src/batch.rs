@@ -160,7 +160,11 @@ impl WriteBatch {
         self.operations.is_empty()
     }
 
-    fn push(&mut self, operation: Operation) {
+    pub(crate) fn into_operations(self) -> Vec<Operation> {
+        self.operations
+    }
+
+    pub(crate) fn push(&mut self, operation: Operation) {
         self.bytes += operation.bytes();
         self.operations.push(operation);
     }

@@ -25,6 +25,7 @@ pub mod journal;
 pub mod memory;
 mod page;
 pub mod pauses;
+pub mod range_deletions;
 #[cfg(feature = "rocks")]
 pub mod rocks;
 pub mod row_cache;

@@ -32,6 +32,9 @@ const METADATA_BLOCK_BYTES: usize = 4 * 1024;
 const DELETIONS_WINDOW: usize = 1024;
 const DELETIONS_RATIO: f64 = 0.3;
 
+/// The number of range tombstones at which a memtable is flushed. Each new one makes the next read sort all of them.
+const MEMTABLE_RANGE_DELETIONS_MAX: u32 = 256;
+
 /// The number of keys between restart points in a block. A lookup scans them linearly, and with
 /// large values each step is a CPU cache miss. Using fewer than RocksDB's default of 16 costs a few
 /// bytes per key.
@@ -289,9 +292,11 @@ impl Options {
     }
 
     fn family(&self, family: &FamilyOptions) -> rocksdb::Options {
-        let blob_level =
-            rocksdb::Options::default().get_options_from_string("blob_file_starting_level=1");
-        let mut options = blob_level.expect("invariant: RocksDB knows this option");
+        let text = format!(
+            "blob_file_starting_level=1;memtable_max_range_deletions={MEMTABLE_RANGE_DELETIONS_MAX}"
+        );
+        let options = rocksdb::Options::default().get_options_from_string(text);
+        let mut options = options.expect("invariant: RocksDB knows this option");
         options.set_enable_blob_files(family.blobs);
         options.set_min_blob_size(BLOB_BYTES_MIN);
         options.set_blob_compression_type(DBCompressionType::Lz4);

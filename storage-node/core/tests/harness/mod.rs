@@ -398,7 +398,7 @@ impl Cluster {
         self.apply_queues.get_mut(&id).unwrap().requeue(rest);
         store
             .kv
-            .write(std::mem::take(&mut prepared.batch), Durability::Buffered)
+            .write(prepared.take_writes(), Durability::Buffered)
             .unwrap();
         let applied = prepared.finish();
         running

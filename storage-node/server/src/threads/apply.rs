@@ -188,7 +188,7 @@ impl ApplyThread {
         let entries = prepared.entries;
         prepared.on_writing(clock::moment());
         self.kv
-            .write(std::mem::take(&mut prepared.batch), Durability::Buffered)?;
+            .write(prepared.take_writes(), Durability::Buffered)?;
         let applied = prepared.finish();
         self.metrics
             .apply

@@ -50,6 +50,7 @@ use super::consistency_check::CheckSnapshot;
 use super::shard::Shard;
 use crate::planted::{self, Planted};
 use crate::region::changes::{Collector, KeyChange};
+use crate::region::layout::RAW_FAMILIES;
 use crate::region::layout::{self, FORMAT};
 use crate::region::receipts::{AppliedWrite, Receipts};
 use crate::region::store_state::StoreState;
@@ -69,6 +70,7 @@ use staged::Staged;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use yadkv_consensus::{CONF_CHANGE_ENTRY, LogStore};
+use yadkv_engine::range_deletions::{Limits, narrow};
 use yadkv_engine::{Engine, WriteBatch};
 use yadkv_proto::id::{Index, RegionId, Term};
 use yadkv_proto::time::Moment;
@@ -97,7 +99,7 @@ pub struct Applier {
 
 /// A prepared write, with the responses that depend on it.
 pub struct ApplyBatch {
-    /// The batch for the data engine.
+    /// The changes to the data engine, until [`Self::take_writes`].
     pub batch: WriteBatch,
     /// Tasks that did not fit. Requeue them before taking more from the queue.
     pub remaining: Vec<ApplyTask>,
@@ -575,6 +577,13 @@ impl ApplyBatch {
     /// Returns the changes that [`Self::finish`] will publish, for inspection.
     pub fn changes(&self) -> &[KeyChange] {
         self.collector.changes.as_deref().unwrap_or_default()
+    }
+
+    /// Takes the batch for the data engine, with its range deletions [narrowed](narrow). Write it at once.
+    pub fn take_writes(&mut self) -> WriteBatch {
+        // The engine has all earlier batches of these regions, and only their own logs change their keys.
+        let batch = std::mem::take(&mut self.batch);
+        narrow(batch, &*self.engine, &RAW_FAMILIES, Limits::DEFAULT)
     }
 
     /// Records that the driver begins to write the batch.
