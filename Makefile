@@ -31,10 +31,12 @@ LONG_JOBS := every_dashboard_metric_moves bank_totals_are_exact_through stalled_
 	expired_values_leave a_backup_leaves_out a_restore_brings_the_policy the_killed_cluster_moves quotas_limit_one \
 	a_mistake_is_undone a_fenced_keyspace_does_not stores_that_do_not_share stores_are_decommissioned \
 	snapshot_progress_is the_newest_backup_of_a_deleted no_swap_fails every_package_survives an_encrypted_backup_outlasts \
-	only_the_changes_are the_token_that_the_shell a_stale_survivor random_partitions full_logs_refuse \
+	only_the_changes_are the_token_that_the_shell a_stale_survivor random_partitions full_logs_give_way \
 	an_idle_http_connection a_rebalance_shows_its_progress no_backup_from_before
 # The simulation's tests that have no list of seeds, so that `make test` has run them in full.
 WITHOUT_SEEDS := checks:: counting:: deaths:: fleet:: watches_are_deterministic
+# The simulation's tests whose other seeds only `make test-long` runs.
+LONG_SEEDS := disasters:: random_fleets::
 
 # The crates that build without RocksDB.
 CORES := yadkv-access yadkv-admin-api yadkv-backup yadkv-client yadkv-consensus yadkv-doctor yadkv-engine yadkv-etcd-core \
@@ -71,9 +73,9 @@ test: build-tests
 	cargo test --workspace --test cluster -- $(TEST_FLAGS) $(MAIN_JOBS)
 	cargo xtask tidy
 
-# What `make test` leaves out: the other seeds, most other tests of real processes, and the tutorial.
+# What `make test` leaves out: most other seeds and tests of real processes, and the tutorial.
 test-more: build-tests
-	YADKV_SEEDS=rest cargo test --workspace --test simulation -- $(TEST_FLAGS) $(addprefix --skip ,$(WITHOUT_SEEDS))
+	YADKV_SEEDS=rest cargo test --workspace --test simulation -- $(TEST_FLAGS) $(addprefix --skip ,$(WITHOUT_SEEDS) $(LONG_SEEDS))
 	cargo test --workspace --test cluster -- $(TEST_FLAGS) $(addprefix --skip ,$(MAIN_JOBS) $(LONG_JOBS))
 	@$(MAKE) --no-print-directory test-tutorial
 
@@ -93,9 +95,10 @@ test-etcd: THREADS := 1
 test-etcd: setup-long build-tests
 	cargo test --workspace --test ecosystem -- $(TEST_FLAGS) --include-ignored etcd::
 
-# The slowest tests of real processes, ten minutes of mixed clients and five of a continuous backup under faults, then
-# etcd's programs, the injected bugs of the simulation and the tutorial's exercises.
+# The slowest seeds and tests of real processes, ten minutes of mixed clients and five of a continuous backup under faults,
+# then etcd's programs, the injected bugs of the simulation and the tutorial's exercises.
 test-long: setup-long build-tests
+	YADKV_SEEDS=rest cargo test --workspace --test simulation -- $(TEST_FLAGS) $(LONG_SEEDS)
 	cargo test --workspace --test cluster -- $(TEST_FLAGS) $(LONG_JOBS)
 	cargo test --workspace --test ecosystem -- $(TEST_FLAGS) --ignored mixed_clients:: backup::
 	$(MAKE) test-etcd
@@ -170,7 +173,7 @@ scale-etcd: rocksdb
 	xtask/scripts/scale-etcd target/release/yadkv target/tools/etcd/bin $(KEYS)
 
 figures: setup-bench
-	@xtask/scripts/test-tools debian
+	@xtask/scripts/test-tools debian go
 	cargo build --release --package yadkv --features cluster-benchmarks
 	./target/release/yadkv-bench cluster
 

@@ -105,6 +105,10 @@ impl Wrapper for Observed {
         self.watch(name, self.runtime.pd(address, request, timeout), |_| None)
     }
 
+    fn loses_no_calls(&self) -> bool {
+        true
+    }
+
     fn call_store(
         &self,
         address: &str,

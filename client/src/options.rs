@@ -66,9 +66,12 @@ pub struct Options {
     pub api: Api,
     /// The deadline of a call, including retries. The default is 20 s. Below the duration of an
     /// election (about 2 s), calls fail when a store dies. A long one delays noticing an outage.
+    ///
+    /// A large batch or commit gets one more second for each 100 KiB or 1,000 keys that it has finished, up to a whole
+    /// timeout from then.
     pub timeout: Duration,
-    /// The timeout of one request, after which it is sent to another peer. The default is 2 s. A
-    /// short one adds load to a slow store, and a long one delays noticing a hung store.
+    /// The time after which a request without a response is sent to another peer, unless PD still names its store as the
+    /// leader. The default is 2 s. A long one delays noticing a hung store.
     pub attempt_timeout: Duration,
     /// The first backoff, which doubles up to `backoff_max`, with jitter. The default is 2 ms.
     pub backoff_min: Duration,

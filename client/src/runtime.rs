@@ -32,6 +32,12 @@ pub trait Runtime: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PdResponse, CallError>>;
 
+    /// Returns whether a store call fails by itself once its response can no longer arrive, as over a connection with
+    /// keep-alive pings. The client then waits for a slow store, instead of sending the request again.
+    fn detects_lost_calls(&self) -> bool {
+        false
+    }
+
     /// Calls a store at `address` (`host:port`).
     fn store(
         &self,

@@ -27,6 +27,11 @@ pub(crate) trait Wrapper: Send + Sync + 'static {
         self.inner().pd(address, request, timeout)
     }
 
+    /// Implements [`Runtime::detects_lost_calls`]. It is not forwarded, because a wrapper may lose calls itself.
+    fn loses_no_calls(&self) -> bool {
+        false
+    }
+
     /// Implements [`Runtime::store`].
     fn call_store(
         &self,
@@ -63,6 +68,10 @@ impl<W: Wrapper> Runtime for W {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PdResponse, CallError>> {
         self.call_pd(address, request, timeout)
+    }
+
+    fn detects_lost_calls(&self) -> bool {
+        self.loses_no_calls() && self.inner().detects_lost_calls()
     }
 
     fn store(

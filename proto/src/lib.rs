@@ -9,6 +9,7 @@
 
 pub mod access;
 pub mod api;
+pub mod backoff;
 pub mod checksum;
 pub mod codec;
 pub mod counter;
@@ -20,6 +21,7 @@ pub mod job;
 pub mod key;
 pub mod key_error;
 pub mod limits;
+pub mod overload;
 pub mod pause;
 pub mod quorum;
 pub mod recovery;

@@ -49,6 +49,14 @@ macro_rules! region_errors {
                 }
             }
 
+            /// Sets the region error of a response that has such a field.
+            pub fn set_region_error(&mut self, error: Error) {
+                match self {
+                    $(Self::$name(response) => response.region_error = Some(Box::new(error)),)*
+                    Self::GetStoreSafeTs(_) | Self::RunTask(_) | Self::Recover(_) | Self::Witness(_) | Self::PollFeed(_) => {}
+                }
+            }
+
             /// Removes and returns the response's region error, if any.
             pub fn take_region_error(&mut self) -> Option<Box<Error>> {
                 match self {

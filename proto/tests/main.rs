@@ -5,3 +5,4 @@ mod codec;
 mod fields;
 mod key;
 mod tags;
+mod timeout;

@@ -10,13 +10,11 @@ use crate::tls::{self, InsecureArg, TlsArgs};
 use anyhow::bail;
 use clap::Args;
 use std::path::PathBuf;
-use std::time::Duration;
 use yadkv_client::{Client, Error, TlsFiles};
 use yadkv_etcd::Server;
 use yadkv_etcd::config::Config;
+use yadkv_proto::backoff::Backoff;
 
-/// The pause between attempts to reach the cluster, which may start after the front.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The attempts to create the keyspace. They fail until the stores have joined.
 const CREATIONS_MAX: u32 = 30;
 
@@ -82,6 +80,7 @@ pub(crate) async fn run(args: EtcdArgs) -> CliResult {
 
 /// Waits for the cluster, and creates the keyspace if it has never existed.
 async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
+    let mut backoff = Backoff::LONG;
     let mut creations = 0;
     let mut last_failure: Option<anyhow::Error> = None;
     loop {
@@ -96,7 +95,7 @@ async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
                         );
                     }
                     tracing::warn!(%failure, "cannot create the keyspace yet");
-                    tokio::time::sleep(RETRY_DELAY).await;
+                    tokio::time::sleep(backoff.delay(fastrand::u64(..))).await;
                     continue;
                 }
                 creations += 1;
@@ -117,7 +116,7 @@ async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
             }
             Err(error @ Error::Unavailable { .. }) => {
                 tracing::warn!(%error, pd = config.etcd.pd.join(","), "waiting for PD");
-                tokio::time::sleep(RETRY_DELAY).await;
+                tokio::time::sleep(backoff.delay(fastrand::u64(..))).await;
             }
             Err(error) => bail!("{error}"),
         }

@@ -82,13 +82,16 @@ impl AdminClient {
             let range = KeyRange::of(&route.region);
             let inside = rest.iter().take_while(|key| range.contains(key));
             let inside = inside.take(CUTS_MAX).count();
-            let request = kvrpcpb::SplitRegionRequest {
-                context: Some(self.router.context(&budget, &route)),
-                split_keys: rest[..inside].to_vec(),
-                is_raw_kv: true,
-                ..Default::default()
+            let request = |context| {
+                kvrpcpb::SplitRegionRequest {
+                    context: Some(context),
+                    split_keys: rest[..inside].to_vec(),
+                    is_raw_kv: true,
+                    ..Default::default()
+                }
+                .into()
             };
-            let answer = self.router.attempt(&mut budget, &route, request.into());
+            let answer = self.router.attempt(&mut budget, &route, request, || {});
             match answer.await {
                 Ok(response) => {
                     add(&mut regions, first, parts(response)?);

@@ -6,7 +6,7 @@ use crate::error::Result;
 use crate::routing::Target;
 use crate::routing::cache::Route;
 use crate::routing::expect;
-use crate::routing::retry::{Backoff, Effect, Retry};
+use crate::routing::retry::{Effect, Retry, Wait};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use yadkv_proto::codec;
@@ -43,7 +43,7 @@ impl AdminClient {
                 if change.action() == FenceAction::Raise && !range.covers(&region) {
                     self.split_at_ends(&range).await?;
                     let text = "the regions are not yet split at the ends of the range";
-                    let retry = Retry::not_executed(Backoff::Exponential, text);
+                    let retry = Retry::not_executed(Wait::Exponential, text);
                     budget.backoff(retry).await?;
                     continue;
                 }

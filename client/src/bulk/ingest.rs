@@ -37,15 +37,18 @@ impl SpaceClient {
             let end = keyspace.decode_boundary(&route.region.end_key);
             let count = rest.partition_point(|row| end.is_empty() || row.key < end);
             let count = count.clamp(1, rows_max);
-            let request = IngestRequest {
-                context: Some(router.context(&budget, &route)),
-                token,
-                txn: self.space.txn,
-                start_ts,
-                overwrites,
-                rows: rest[..count].to_vec(),
+            let request = |context| {
+                IngestRequest {
+                    context: Some(context),
+                    token,
+                    txn: self.space.txn,
+                    start_ts,
+                    overwrites,
+                    rows: rest[..count].to_vec(),
+                }
+                .into()
             };
-            match router.attempt(&mut budget, &route, request.into()).await {
+            match router.attempt(&mut budget, &route, request, || {}).await {
                 Ok(response) => {
                     no_error(CALL, expect::<IngestResponse>(&budget, response)?.error)?;
                     rest = &rest[count..];

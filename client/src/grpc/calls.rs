@@ -6,6 +6,7 @@ use crate::runtime::CallError;
 use tonic::Code;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::grpc::call_store;
+use yadkv_proto::overload;
 use yadkv_proto::tikvpb::batch_commands_request::request::Cmd as Command;
 use yadkv_proto::tikvpb::batch_commands_response::response::Cmd as Answer;
 
@@ -18,6 +19,18 @@ macro_rules! framed {
                 StoreRequest::KvPrewrite(request) => Ok(Command::Prewrite(*request)),
                 other => Err(Box::new(other)),
             }
+        }
+
+        /// Returns the response with which an overloaded store would refuse a command.
+        pub(super) fn refusal(command: &Command) -> Result<StoreResponse, CallError> {
+            let reason = "the request has waited too long for the connection";
+            let mut response = match command {
+                $(Command::$command(_) => StoreResponse::$request(Default::default()),)*
+                Command::Prewrite(_) => StoreResponse::KvPrewrite(Default::default()),
+                _ => return Err(CallError::NotSent(reason.into())),
+            };
+            response.set_region_error(overload::error(reason));
+            Ok(response)
         }
 
         /// Converts a stream response. Returns `None` for a type that the SDK never requests.

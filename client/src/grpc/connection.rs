@@ -8,16 +8,17 @@ use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 use tonic::Status;
 use tonic::transport::Channel;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::grpc::PIECE;
 use yadkv_tls::{Connector, Tls, error_text};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const BACKOFF_MIN: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
 /// A hung server or a silent network is detected after the interval plus the timeout.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A ping may wait behind a store's whole window, which takes 3.4 s at 10 Mbit/s.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The HTTP/2 flow-control window, large enough that a batch does not wait for round trips.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
@@ -35,7 +36,8 @@ struct State {
     channel: Option<Channel>,
     /// Identifies the connection, so that a late failure does not drop its replacement.
     generation: u64,
-    backoff: Duration,
+    /// `None` until an attempt fails.
+    backoff: Option<Backoff>,
     not_before: Option<Instant>,
     last_error: String,
 }
@@ -71,13 +73,16 @@ impl Connection {
             Ok(channel) => {
                 state.generation += 1;
                 state.channel = Some(channel.clone());
-                state.backoff = Duration::ZERO;
+                state.backoff = None;
                 state.not_before = None;
                 Ok((channel, state.generation))
             }
             Err(text) => {
-                state.backoff = (state.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-                state.not_before = Some(Instant::now() + state.backoff);
+                let delay = state
+                    .backoff
+                    .get_or_insert(BACKOFF)
+                    .delay(fastrand::u64(..));
+                state.not_before = Some(Instant::now() + delay);
                 state.last_error.clone_from(&text);
                 Err(CallError::NotSent(text))
             }

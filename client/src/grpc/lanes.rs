@@ -46,7 +46,7 @@ impl Lane {
             return;
         };
         let empty = Command::Empty(BatchCommandsEmptyRequest::default());
-        let Ok(response) = self.frames.enqueue(empty) else {
+        let Ok(response) = self.frames.enqueue(empty, None) else {
             return;
         };
         handle.spawn(async move {

@@ -185,6 +185,13 @@ impl Runtime for GrpcRuntime {
         home.detect_stall(timeout, call.boxed())
     }
 
+    fn detects_lost_calls(&self) -> bool {
+        // A runtime without threads of its own sends no pings while another one runs the caller.
+        let home = &self.home().handle;
+        home.runtime_flavor() != RuntimeFlavor::CurrentThread
+            || Handle::try_current().is_ok_and(|current| current.id() == home.id())
+    }
+
     fn store(
         &self,
         address: &str,
@@ -202,12 +209,18 @@ impl Runtime for GrpcRuntime {
 
 fn call_store(
     lanes: &Arc<Lanes>,
-    request: StoreRequest,
+    mut request: StoreRequest,
     timeout: Duration,
 ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
+    let patience_ms = request
+        .context_mut()
+        .map(|context| context.busy_threshold_ms);
+    let refuse_at = patience_ms
+        .filter(|ms| *ms > 0)
+        .map(|ms| tokio::time::Instant::now() + Duration::from_millis(ms.into()));
     match calls::framed(request) {
         // Enqueueing immediately keeps the command out of the returned future.
-        Ok(command) => match lanes.choose().frames.enqueue(command) {
+        Ok(command) => match lanes.choose().frames.enqueue(command, refuse_at) {
             Ok(answer) => answer.within(timeout).boxed(),
             Err(call) => {
                 let lanes = lanes.clone();

@@ -7,6 +7,9 @@
 //! Ids are unique within a stream, and a command is registered as pending before it is sent. When
 //! the stream ends, pending commands fail with `Lost` and the next command opens a new stream.
 //! Commands that were still queued can fail only with `NotSent` or their timeout.
+//!
+//! A store that stops reading moves its queue here, where it cannot see how long commands wait. This queue therefore
+//! refuses them as the store would.
 
 use super::connection::Connection;
 use super::{call_error, calls, timed_out};
@@ -44,6 +47,8 @@ type Answer = oneshot::Receiver<Result<StoreResponse, CallError>>;
 
 pub(super) struct Call {
     command: Command,
+    /// The end of the time for which it may wait behind others.
+    refuse_at: Option<Instant>,
     reply: Reply,
 }
 
@@ -86,9 +91,17 @@ impl BatchSender {
     }
 
     /// Queues a command, or returns it if the queue is full.
-    pub(super) fn enqueue(&self, command: Command) -> Result<PendingResponse, Box<Call>> {
+    pub(super) fn enqueue(
+        &self,
+        command: Command,
+        refuse_at: Option<Instant>,
+    ) -> Result<PendingResponse, Box<Call>> {
         let (reply, answer) = oneshot::channel();
-        match self.queue.try_send(Call { command, reply }) {
+        match self.queue.try_send(Call {
+            command,
+            refuse_at,
+            reply,
+        }) {
             Ok(()) => Ok(self.pending(answer)),
             Err(TrySendError::Full(call) | TrySendError::Closed(call)) => Err(Box::new(call)),
         }
@@ -102,10 +115,20 @@ impl BatchSender {
     ) -> Result<StoreResponse, CallError> {
         let deadline = Instant::now() + timeout;
         let (reply, answer) = oneshot::channel();
-        let command = call.command;
-        let queued = timeout_at(deadline, self.queue.send(Call { command, reply })).await;
-        let queued = queued.map_err(|_| CallError::NotSent("the request queue is full".into()))?;
-        queued.map_err(|_| CallError::NotSent("the client is shutting down".into()))?;
+        let Call {
+            command, refuse_at, ..
+        } = *call;
+        let wait_end = refuse_at.map_or(deadline, |refuse_at| refuse_at.min(deadline));
+        match timeout_at(wait_end, self.queue.reserve()).await {
+            Ok(Ok(place)) => place.send(Call {
+                command,
+                refuse_at,
+                reply,
+            }),
+            Ok(Err(_)) => return Err(CallError::NotSent("the client is shutting down".into())),
+            Err(_) if wait_end < deadline => return calls::refusal(&command),
+            Err(_) => return Err(CallError::NotSent("the request queue is full".into())),
+        }
         let left = deadline.saturating_duration_since(Instant::now());
         self.pending(answer).within(left).await
     }
@@ -215,6 +238,17 @@ impl Stream {
         let Ok(permit) = self.frames.reserve().await else {
             return Err(CallError::NotSent("the stream has ended".into()));
         };
+        let now = Instant::now();
+        let is_late = |call: &mut Call| {
+            call.reply.is_closed() || call.refuse_at.is_some_and(|refuse_at| refuse_at <= now)
+        };
+        for call in batch.extract_if(.., is_late) {
+            // The caller may have been cancelled.
+            let _ = call.reply.send(calls::refusal(&call.command));
+        }
+        if batch.is_empty() {
+            return Ok(());
+        }
         let mut frame = BatchCommandsRequest::default();
         {
             let mut pending = self.pending.lock();

@@ -4,6 +4,7 @@
 //! the presumed leader. A region error corrects the cache, and a transport failure selects the next
 //! peer. The router then backs off and retries until the call's deadline.
 
+mod attempt;
 pub(crate) mod cache;
 #[cfg(test)]
 mod merge_tests;
@@ -13,6 +14,7 @@ pub(crate) mod region_error;
 pub(crate) mod retry;
 pub(crate) mod shard;
 mod stale;
+mod throttle;
 mod writers;
 
 use crate::error::{Error, Result};
@@ -24,9 +26,11 @@ use cache::{RegionCache, Route};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pd::PdClient;
-use retry::{Backoff, Effect, Failure, Retry, RetryBudget};
+use retry::{Effect, Failure, Retry, RetryBudget, Wait};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use throttle::Throttle;
 use writers::Writers;
 use yadkv_proto::access::MAINTENANCE;
 use yadkv_proto::api::{GetPrevRegion, GetPrevRegionResponse, StoreRequest, StoreResponse};
@@ -70,6 +74,12 @@ pub(crate) struct Router {
     /// The kind of program that sends the requests, if the stores treat it specially.
     pub(crate) source: &'static str,
     pub(crate) when_full: WhenFull,
+    /// True if its requests keep something alive, and so go before the client's others.
+    pub(crate) is_urgent: bool,
+    /// True once a lookup has shown that the stores are yadkv's.
+    has_deadlines: AtomicBool,
+    throttle: Throttle,
+    leader_checks: Vec<futures::lock::Mutex<attempt::LeaderChecks>>,
     regions: Mutex<RegionCache>,
     /// Addresses of stores by id.
     stores: Mutex<BTreeMap<u64, Arc<str>>>,
@@ -121,7 +131,11 @@ impl Router {
             pd,
             keyspace,
             regions: Mutex::new(RegionCache::new(options.regions_max)),
+            throttle: Throttle::new(options.attempt_timeout),
             options,
+            is_urgent: false,
+            has_deadlines: AtomicBool::new(false),
+            leader_checks: Vec::from_iter((0..LOOKUP_LOCKS).map(|_| Default::default())),
             source: "",
             when_full: WhenFull::Wait,
             stores: Mutex::new(BTreeMap::new()),
@@ -150,7 +164,7 @@ impl Router {
             let route = self.route(budget, target).await?;
             self.identify_write(budget);
             match self
-                .attempt_any(budget, &route, |context| make(context, &route))
+                .attempt_any(budget, &route, |context| make(context, &route), || {})
                 .await
             {
                 Ok(response) => return Ok((route, response)),
@@ -218,37 +232,6 @@ impl Router {
         })
     }
 
-    /// Sends a request once.
-    pub(crate) async fn attempt(
-        &self,
-        budget: &mut RetryBudget,
-        route: &Route,
-        request: StoreRequest,
-    ) -> std::result::Result<StoreResponse, Failure> {
-        let address = self
-            .address(budget, route.leader().store_id)
-            .await
-            .map_err(Failure::Final)?
-            .ok_or_else(|| self.unknown_store(route))?;
-        let timeout = budget.attempt().map_err(Failure::Final)?;
-        let span = budget
-            .span
-            .attempt(route.region.id, route.leader().store_id);
-        match self.runtime.store(&address, request, timeout).await {
-            Ok(mut response) => match response.take_region_error() {
-                None => Ok(response),
-                Some(error) => {
-                    span.record("error", &error.message);
-                    Err(region_error::handle(self, budget, route, *error))
-                }
-            },
-            Err(error) => {
-                span.record("error", tracing::field::display(&error));
-                Err(self.transport_failure(budget, route, &address, error))
-            }
-        }
-    }
-
     /// Handles a transport failure. The leader or the store's address may have changed.
     pub(crate) fn transport_failure(
         &self,
@@ -270,7 +253,7 @@ impl Router {
             }
             CallError::NotSent(_) => {
                 self.stores.lock().remove(&route.leader().store_id);
-                Retry::not_executed(Backoff::Exponential, text)
+                Retry::not_executed(Wait::Exponential, text)
             }
             CallError::Lost(_) => Retry::unknown(text),
         };
@@ -281,7 +264,7 @@ impl Router {
     pub(crate) fn unknown_store(&self, route: &Route) -> Failure {
         self.regions.lock().next_peer(route);
         let text = format!("store {} is not known", route.leader().store_id);
-        Retry::not_executed(Backoff::Exponential, text).into()
+        Retry::not_executed(Wait::Exponential, text).into()
     }
 
     /// Returns the target's route from the cache, or from PD on a miss.
@@ -309,6 +292,7 @@ impl Router {
                 }
                 let response = self.look_up(budget, target).await?;
                 if let Some(support) = response.write_ids {
+                    self.has_deadlines.store(true, Ordering::Relaxed);
                     let random = || self.runtime.random();
                     self.writers
                         .start(support.now_ms, self.runtime.now(), random);
@@ -326,7 +310,7 @@ impl Router {
                 }
                 let text = "the placement driver knows no region for the key yet";
                 budget
-                    .backoff(Retry::not_executed(Backoff::Exponential, text))
+                    .backoff(Retry::not_executed(Wait::Exponential, text))
                     .await?;
             }
         })

@@ -7,7 +7,7 @@
 //! Concurrent failures share one discovery, and members of another cluster are ignored.
 
 use super::one_cluster::{self, MEMBERS_TIMEOUT};
-use super::retry::{Backoff, Retry, RetryBudget};
+use super::retry::{Retry, RetryBudget, Wait};
 use crate::error::Error;
 use crate::runtime::{CallError, Runtime};
 use futures::StreamExt;
@@ -160,7 +160,7 @@ impl PdClient {
                     text = format!("{text}: {}", describe(&failures));
                 }
                 budget
-                    .backoff(Retry::not_executed(Backoff::Exponential, text))
+                    .backoff(Retry::not_executed(Wait::Exponential, text))
                     .await?;
             }
         })
@@ -212,9 +212,9 @@ impl PdClient {
                 drop(span);
                 let retry = match result {
                     Ok(response) => return Ok(response),
-                    Err(CallError::NotSent(text)) => Retry::not_executed(Backoff::None, text),
+                    Err(CallError::NotSent(text)) => Retry::not_executed(Wait::None, text),
                     // Every PD request of the SDK is safe to repeat.
-                    Err(CallError::Lost(text)) => Retry::not_executed(Backoff::Exponential, text),
+                    Err(CallError::Lost(text)) => Retry::not_executed(Wait::Exponential, text),
                     Err(CallError::Refused(text)) => return Err(budget.refused(text)),
                     Err(CallError::NotServed(reason)) => {
                         // A store may have moved to the member's address.
@@ -323,13 +323,13 @@ fn answer<T: WithHeader>(response: PdResponse) -> Result<PdResult<T>, Retry> {
     let name = response.name();
     let Ok(response) = T::try_from(response) else {
         let text = format!("unexpected PD response type {name}");
-        return Err(Retry::not_executed(Backoff::Exponential, text));
+        return Err(Retry::not_executed(Wait::Exponential, text));
     };
     match response.header().and_then(|header| header.error.clone()) {
         None => Ok(Ok(response)),
         Some(error) if error.r#type() == pdpb::ErrorType::NotBootstrapped => {
             let text = "the cluster is not bootstrapped yet: not enough stores have registered";
-            Err(Retry::not_executed(Backoff::Exponential, text))
+            Err(Retry::not_executed(Wait::Exponential, text))
         }
         Some(error) => Ok(Err(error)),
     }

@@ -4,7 +4,7 @@
 //! After any other error, including an unknown one, it may have been executed.
 
 use super::cache::Route;
-use super::retry::{Backoff, Failure, Retry, RetryBudget};
+use super::retry::{Failure, Retry, RetryBudget, Wait};
 use super::{Router, WhenFull};
 use crate::error::Error;
 use std::cmp::Ordering;
@@ -36,7 +36,7 @@ pub(crate) fn handle(
     if error.write_id_expired.is_some() {
         return Failure::Retryable(Retry {
             expired: error.write_id_expired,
-            ..Retry::not_executed(Backoff::None, text)
+            ..Retry::not_executed(Wait::None, text)
         });
     }
     if error.stale_command.is_some() || error.undetermined_result.is_some() {
@@ -49,7 +49,7 @@ pub(crate) fn handle(
     }
     if let Some(error) = error.server_is_busy {
         let backoff = Duration::from_millis(error.backoff_ms);
-        return Retry::not_executed(Backoff::AtLeast(backoff), text).into();
+        return Retry::not_executed(Wait::AtLeast(backoff), text).into();
     }
     if error.store_not_match.is_some() {
         router.stores.lock().remove(&route.leader().store_id);
@@ -59,11 +59,11 @@ pub(crate) fn handle(
         return match error.leader {
             Some(leader) => {
                 regions.follow(route, &leader);
-                Retry::not_executed(Backoff::None, text).into()
+                Retry::not_executed(Wait::None, text).into()
             }
             None => {
                 regions.next_peer(route);
-                Retry::not_executed(Backoff::Exponential, text).into()
+                Retry::not_executed(Wait::Exponential, text).into()
             }
         };
     }
@@ -73,7 +73,7 @@ pub(crate) fn handle(
         || error.mismatch_peer_id.is_some();
     if wrong_route {
         regions.forget(route);
-        return Retry::not_executed(Backoff::Exponential, text).into();
+        return Retry::not_executed(Wait::Exponential, text).into();
     }
     let not_yet = error.max_timestamp_not_synced.is_some()
         || error.read_index_not_ready.is_some()
@@ -83,7 +83,7 @@ pub(crate) fn handle(
         || error.recovery_in_progress.is_some()
         || error.disk_full.is_some();
     if not_yet {
-        return Retry::not_executed(Backoff::Exponential, text).into();
+        return Retry::not_executed(Wait::Exponential, text).into();
     }
     regions.next_peer(route);
     Retry::unknown(text).into()
@@ -91,7 +91,7 @@ pub(crate) fn handle(
 
 // ANCHOR: epoch-not-match
 /// Caches the current regions that the store returned.
-fn epoch_not_match(router: &Router, route: &Route, error: errorpb::EpochNotMatch) -> Backoff {
+fn epoch_not_match(router: &Router, route: &Route, error: errorpb::EpochNotMatch) -> Wait {
     let mut regions = router.regions.lock();
     let behind = error.current_regions.iter().any(|region| {
         region.id == route.region.id
@@ -102,7 +102,7 @@ fn epoch_not_match(router: &Router, route: &Route, error: errorpb::EpochNotMatch
     if behind {
         // This replica is behind the cached epoch, so another peer is probably the leader.
         regions.next_peer(route);
-        return Backoff::Exponential;
+        return Wait::Exponential;
     }
     regions.forget(route);
     let mut learnt = false;
@@ -116,9 +116,9 @@ fn epoch_not_match(router: &Router, route: &Route, error: errorpb::EpochNotMatch
         learnt |= regions.insert(router.keyspace.round_boundaries(region), leader.as_ref());
     }
     if learnt {
-        Backoff::None
+        Wait::None
     } else {
-        Backoff::Exponential
+        Wait::Exponential
     }
 }
 // ANCHOR_END: epoch-not-match

@@ -4,6 +4,7 @@
 //! [`Error::Unavailable`] only if none can have changed data, and it repeats a raw write that may have been executed
 //! only under the same [id](super::writers).
 
+use super::throttle::{Place, Turn};
 use super::writers::Ticket;
 use crate::error::{Error, LOCKED};
 use crate::observer::{CallTimer, Observer};
@@ -14,6 +15,7 @@ use futures::future::{Either, select};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::extensionpb::{WriteId, WriteIdExpired};
 use yadkv_proto::time::Moment;
 
@@ -24,6 +26,8 @@ const QUICK_RETRIES_MAX: u32 = 3;
 const ATTEMPT_MIN: Duration = Duration::from_millis(10);
 /// The limit of [`RetryBudget::reserve`].
 const RESERVE_MAX: Duration = Duration::from_millis(500);
+/// The bytes of finished requests and responses that give a call one more second.
+const BYTES_PER_SECOND_MIN: usize = 100 << 10;
 
 // ANCHOR: effect
 /// The consequence of executing a request twice.
@@ -44,7 +48,7 @@ pub(crate) enum Effect {
 
 /// The delay before the next attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Backoff {
+pub(crate) enum Wait {
     /// No delay, because the response corrected the route.
     None,
     Exponential,
@@ -54,7 +58,7 @@ pub(crate) enum Backoff {
 /// A failed attempt that may be retried.
 #[derive(Clone, Debug)]
 pub(crate) struct Retry {
-    pub(crate) wait: Backoff,
+    pub(crate) wait: Wait,
     /// True if the request may have been executed despite the failure.
     pub(crate) maybe_executed: bool,
     /// Set if the store has refused the id of a write.
@@ -64,7 +68,7 @@ pub(crate) struct Retry {
 
 impl Retry {
     /// The command was certainly not executed.
-    pub(crate) fn not_executed(wait: Backoff, text: impl Into<String>) -> Self {
+    pub(crate) fn not_executed(wait: Wait, text: impl Into<String>) -> Self {
         Self {
             wait,
             maybe_executed: false,
@@ -76,7 +80,7 @@ impl Retry {
     /// The command may have been executed.
     pub(crate) fn unknown(text: impl Into<String>) -> Self {
         Self {
-            wait: Backoff::Exponential,
+            wait: Wait::Exponential,
             maybe_executed: true,
             expired: None,
             text: text.into(),
@@ -120,8 +124,8 @@ pub(crate) struct RetryBudget {
     reserve: Duration,
     /// Doubles the attempt timeout after each lost response.
     timeout_grows: bool,
-    next_backoff: Duration,
-    backoff_max: Duration,
+    keeps_shards: bool,
+    backoff: Backoff,
     quick: u32,
     has_waited: bool,
     attempts: u32,
@@ -129,6 +133,10 @@ pub(crate) struct RetryBudget {
     failures: u32,
     maybe_executed: bool,
     partly_done: bool,
+    /// True once the call has had its turn at an overloaded store.
+    is_under_way: bool,
+    /// The finished bytes that have not extended the deadline yet.
+    credit: usize,
     last: String,
     observer: Option<Arc<dyn Observer>>,
     pub(crate) span: CallSpan,
@@ -156,14 +164,16 @@ impl RetryBudget {
             attempt_timeout: options.attempt_timeout,
             reserve: (options.timeout / 10).clamp(ATTEMPT_MIN, RESERVE_MAX),
             timeout_grows: false,
-            next_backoff: options.backoff_min,
-            backoff_max: options.backoff_max,
+            keeps_shards: false,
+            backoff: Backoff::new(options.backoff_min, options.backoff_max),
             quick: 0,
             has_waited: false,
             attempts: 0,
             failures: 0,
             maybe_executed: false,
             partly_done: false,
+            is_under_way: false,
+            credit: 0,
             last: String::new(),
             observer: options.observer.clone(),
             span: CallSpan::new(call, started),
@@ -213,6 +223,64 @@ impl RetryBudget {
         }
     }
 
+    /// Returns the time for which an attempt may last, if the store still has it.
+    pub(super) fn time_for_attempt(&self) -> Duration {
+        let left = self.deadline.since(self.runtime.now());
+        left.saturating_sub(self.settling_time)
+    }
+
+    pub(super) fn is_first_attempt(&self) -> bool {
+        self.failures == 0
+    }
+
+    /// Returns the call's place in the line for an overloaded store.
+    pub(super) fn place(&self) -> Place {
+        Place {
+            started: self.started,
+            is_under_way: self.is_under_way || self.partly_done,
+        }
+    }
+
+    pub(super) fn set_under_way(&mut self) {
+        self.is_under_way = true;
+    }
+
+    /// Waits for a turn at an overloaded store, for as long as an attempt could still follow.
+    pub(super) async fn wait_for_turn(&mut self, turn: &mut Turn, store: u64) -> Result<(), Error> {
+        if turn.is_due() {
+            return Ok(());
+        }
+        let sleep = self.runtime.sleep(self.left().saturating_sub(self.reserve));
+        if let Either::Left(_) = select(pin!(turn.wait()), sleep).await {
+            return Ok(());
+        }
+        self.last = format!("store {store} is overloaded, so send less or add stores");
+        Err(self.give_up())
+    }
+
+    /// Extends the deadline for finished work, to at most a whole timeout from now. A small call earns nothing.
+    pub(super) fn earn(&mut self, bytes: usize, options: &Options) {
+        self.credit += bytes;
+        let earned = Duration::from_secs((self.credit / BYTES_PER_SECOND_MIN) as u64);
+        self.credit %= BYTES_PER_SECOND_MIN;
+        let latest = self.runtime.now().after(options.timeout);
+        self.deadline = self.deadline.max(self.deadline.after(earned).min(latest));
+    }
+
+    /// Makes a batch get fail with `TooLarge`, instead of collecting its values from several smaller responses.
+    pub(crate) fn with_one_response_per_shard(mut self) -> Self {
+        self.keeps_shards = true;
+        self
+    }
+
+    pub(super) fn may_shrink_shards(&self) -> bool {
+        self.is_read() && !self.keeps_shards
+    }
+
+    fn is_read(&self) -> bool {
+        matches!(self.effect, Effect::Read | Effect::StaleRead)
+    }
+
     /// Returns how long a store may let the next attempt wait for a lock. It must report the lock before the attempt
     /// times out, or the lock of a dead client is never resolved, and the error blames the store.
     pub(crate) fn lock_wait_max(&self) -> Duration {
@@ -260,21 +328,16 @@ impl RetryBudget {
     pub(crate) async fn backoff(&mut self, retry: Retry) -> Result<(), Error> {
         self.note(&retry);
         self.prepare_write()?;
-        if retry.wait == Backoff::None && self.quick < QUICK_RETRIES_MAX {
+        if retry.wait == Wait::None && self.quick < QUICK_RETRIES_MAX {
             self.quick += 1;
             return Ok(());
         }
         self.quick = 0;
-        let grown = self.next_backoff;
-        self.next_backoff = (grown * 2).min(self.backoff_max);
-        let backoff = match retry.wait {
-            Backoff::AtLeast(least) => least.max(grown),
-            Backoff::None | Backoff::Exponential => grown,
+        let advised = match retry.wait {
+            Wait::AtLeast(least) => least,
+            Wait::None | Wait::Exponential => Duration::ZERO,
         };
-        // Jitter keeps tasks that failed together from retrying together.
-        let half = backoff / 2;
-        let jitter = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX).max(1);
-        let backoff = half + Duration::from_nanos(self.runtime.random() % jitter);
+        let backoff = self.backoff.delay_from(advised, self.runtime.random());
         if backoff + self.reserve >= self.left() {
             return Err(self.give_up());
         }
@@ -309,7 +372,7 @@ impl RetryBudget {
         if let Some(observer) = &self.observer {
             observer.blocked(self.call, self.elapsed(), &reason);
         }
-        let retry = Retry::not_executed(Backoff::Exponential, reason);
+        let retry = Retry::not_executed(Wait::Exponential, reason);
         if self
             .lock_deadline
             .is_some_and(|deadline| deadline <= self.runtime.now())
@@ -359,7 +422,7 @@ impl RetryBudget {
 
     /// Makes the next backoff the shortest one.
     pub(crate) fn reset_backoff(&mut self, options: &Options) {
-        self.next_backoff = options.backoff_min;
+        self.backoff = Backoff::new(options.backoff_min, options.backoff_max);
         self.quick = 0;
     }
 
@@ -406,9 +469,7 @@ impl RetryBudget {
     /// Returns the error of a call that ends without a result.
     fn unfinished(&self, last: String) -> Error {
         let attempts = self.attempts.max(self.failures);
-        if (self.maybe_executed || self.partly_done)
-            && !matches!(self.effect, Effect::Read | Effect::StaleRead)
-        {
+        if (self.maybe_executed || self.partly_done) && !self.is_read() {
             return Error::OutcomeUnknown {
                 call: self.call,
                 attempts,

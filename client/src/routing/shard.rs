@@ -2,14 +2,15 @@
 //!
 //! Failed shards are regrouped by the updated region cache and retried. At most one request per
 //! region and `Options::concurrency` in total are in flight, because more would only delay other
-//! clients.
+//! clients. Each finished shard extends the deadline by its size, so a large batch goes on while it advances.
 
 use super::cache::Route;
-use super::retry::{Backoff, Effect, Failure, Retry, RetryBudget};
+use super::retry::{Effect, Failure, Retry, RetryBudget, Wait};
 use super::{Router, Target};
 use crate::error::{Error, Result};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb;
@@ -23,6 +24,10 @@ const SHARD_BYTES_MAX: usize = 512 * 1024;
 /// throughput for the latency of other clients.
 const LARGE_TXN_BYTES: usize = 8 << 20;
 const LARGE_TXN_SHARD_BYTES: usize = 32 * 1024;
+/// The work of an item apart from its bytes.
+const ITEM_BYTES: usize = 100;
+/// The factor by which the shards of a read shrink after a response was too large.
+const SHRINK_FACTOR: usize = 4;
 
 /// The size of one shard. A single larger item gets a shard of its own.
 #[derive(Clone, Copy)]
@@ -114,7 +119,7 @@ impl Router {
         make: impl Fn(Box<kvrpcpb::Context>, Vec<T>) -> StoreRequest + Sync,
         on_known: &OnKnown<'_, T>,
     ) -> Result<Vec<(Vec<T>, StoreResponse)>> {
-        let limits = ShardLimits {
+        let mut limits = ShardLimits {
             bytes: T::shard_bytes_max(items.iter().map(Item::bytes).sum()),
             ..ShardLimits::USUAL
         };
@@ -131,16 +136,26 @@ impl Router {
             let shards = self
                 .shards(budget, std::mem::take(&mut pending), limits)
                 .await?;
+            if shards.len() > 1 && self.throttle.is_active() {
+                Box::pin(self.take_turn_for_all(budget, &shards)).await?;
+            }
             self.identify_write(budget);
+            let may_shrink = budget.may_shrink_shards();
+            let has_several = shards.len() > 1;
+            let whole = Mutex::new(&mut *budget);
             let mut sent = stream::iter(by_region(shards))
                 .map(async |shards| {
                     let mut tried = Vec::with_capacity(shards.len());
                     let mut shards = shards.into_iter();
                     for shard in &mut shards {
-                        tried.push(
-                            self.send_shard(budget.clone(), shard, &make, on_known)
-                                .await,
-                        );
+                        let own = RetryBudget::clone(&whole.lock());
+                        let (items, result) = self.send_shard(own, shard, &make, on_known).await;
+                        if has_several && let Ok(response) = &result {
+                            let sent = items.iter().map(|item| ITEM_BYTES + item.bytes());
+                            let bytes = sent.sum::<usize>() + response.encoded_len();
+                            whole.lock().earn(bytes, &self.options);
+                        }
+                        tried.push((items, result));
                         // The region's remaining shards would fail for the same reason.
                         if tried.last().is_some_and(|(_, result)| result.is_err()) {
                             break;
@@ -158,6 +173,13 @@ impl Router {
                         Ok(answer) => {
                             responses.push((items, answer));
                             progress = true;
+                        }
+                        // The size of the values is not known before they are read.
+                        Err(Failure::Final(Error::TooLarge { .. }))
+                            if may_shrink && items.len() > 1 =>
+                        {
+                            limits.items = limits.items.min(items.len().div_ceil(SHRINK_FACTOR));
+                            pending.extend(items);
                         }
                         Err(Failure::Final(error) | Failure::Denied(error)) => return Err(error),
                         Err(Failure::Retryable(retry)) => {
@@ -179,6 +201,24 @@ impl Router {
             }
         }
         Ok(responses)
+    }
+
+    /// Lets a call wait once, at the most overloaded of its stores. If each shard waited for itself, most calls would get
+    /// only some of their shards through.
+    async fn take_turn_for_all<T>(
+        &self,
+        budget: &mut RetryBudget,
+        shards: &[Shard<T>],
+    ) -> Result<()> {
+        let stores = shards.iter().map(|shard| shard.route.leader().store_id);
+        let lines = stores.map(|store| (self.throttle.waiting((store, budget.call)), store));
+        if let Some((Some(_), store)) = lines.max()
+            && let Some(mut turn) = self.join_line(budget, store)
+        {
+            budget.wait_for_turn(&mut turn, store).await?;
+            budget.set_under_way();
+        }
+        Ok(())
     }
 
     /// Sends all items in one request. Returns `None` if they span regions or exceed one shard.
@@ -223,15 +263,15 @@ impl Router {
         make: &(impl Fn(Box<kvrpcpb::Context>, Vec<T>) -> StoreRequest + Sync),
         on_known: &OnKnown<'_, T>,
     ) -> (Vec<T>, std::result::Result<StoreResponse, Failure>) {
+        let make = |context| make(context, shard.items.clone());
+        let on_held_back = || on_known(&shard.items, None);
         let result = self
-            .attempt_any(&mut budget, &shard.route, |context| {
-                make(context, shard.items.clone())
-            })
+            .attempt_any(&mut budget, &shard.route, make, on_held_back)
             .await;
         let result = result.map_err(|failure| match failure {
             // This shard timed out, but only the caller knows the outcome of the whole call.
             Failure::Final(Error::Unavailable { last, .. }) => {
-                Retry::not_executed(Backoff::Exponential, last).into()
+                Retry::not_executed(Wait::Exponential, last).into()
             }
             Failure::Final(Error::OutcomeUnknown { last, .. }) => Retry::unknown(last).into(),
             failure => failure,

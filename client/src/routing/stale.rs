@@ -4,6 +4,7 @@
 //! about the same distance share the load.
 
 use super::Router;
+use super::attempt::millis;
 use super::cache::Route;
 use super::retry::{Failure, RetryBudget};
 use crate::error::Result;
@@ -71,6 +72,7 @@ impl Router {
         budget: &mut RetryBudget,
         route: &Route,
         make: impl Fn(Box<Context>) -> StoreRequest,
+        on_held_back: impl Fn(),
     ) -> std::result::Result<StoreResponse, Failure> {
         // Boxed, so that the futures of all other calls stay small.
         if budget.take_stale()
@@ -80,9 +82,7 @@ impl Router {
         {
             return Ok(response);
         }
-        let mut context = self.context(budget, route);
-        context.write_id = budget.write_id();
-        match self.attempt(budget, route, make(context)).await {
+        match self.attempt(budget, route, make, on_held_back).await {
             Err(Failure::Final(error)) => Err(Failure::Final(budget.after_earlier_copies(error))),
             result => result,
         }
@@ -108,6 +108,7 @@ impl Router {
             context.peer = Some(peer);
             context.stale_read = true;
             let timeout = budget.attempt()?;
+            context.timeout_ms = millis(timeout);
             let _span = budget.span.attempt(route.region.id, peer.store_id);
             let sent = self.runtime.now();
             let response = self

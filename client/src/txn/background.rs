@@ -4,7 +4,7 @@
 //! that exits at that point loses no data, but the next reader or writer of each key has to resolve its lock.
 //! [`TransactionClient::wait_for_background`] lets the process wait for those tasks first.
 //!
-//! Every task ends within [`crate::Options::timeout`], so the registry holds only the tasks of that period.
+//! Every task ends within [`crate::Options::timeout`] of its last progress, which bounds the registry.
 
 use super::{Shared, TransactionClient};
 use crate::error::{Error, Result};
@@ -151,7 +151,7 @@ impl TransactionClient {
     /// which delays that client. The outcome of a transaction is the same either way.
     ///
     /// The wait covers all clones of this client. It does not cover transactions that are still open, or tasks that start
-    /// during the wait. A task gives up after [`Options::timeout`](crate::Options::timeout).
+    /// during the wait. A task gives up after [`Options::timeout`](crate::Options::timeout) without progress.
     ///
     /// ```no_run
     /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {

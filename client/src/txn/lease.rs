@@ -310,7 +310,11 @@ impl Held {
             }
             Ok(true)
         };
-        self.client.run(change).await
+        if deletes {
+            self.client.run(change).await
+        } else {
+            self.client.for_renewals().run(change).await
+        }
     }
 }
 

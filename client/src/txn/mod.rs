@@ -59,7 +59,7 @@ use bytes::Bytes;
 use lock_resolver::StatusCache;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use transaction::Mode;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
@@ -98,6 +98,8 @@ struct Shared {
     background: Background,
     /// The time at which each of some lease records was first seen, by the timestamp that identifies it.
     lease_sightings: Mutex<BTreeMap<u64, Moment>>,
+    /// The same state for the renewals of leases, once there is one.
+    renewals: OnceLock<Arc<Self>>,
 }
 
 impl TransactionClient {
@@ -108,6 +110,7 @@ impl TransactionClient {
             statuses: StatusCache::default(),
             background: Background::default(),
             lease_sightings: Mutex::default(),
+            renewals: OnceLock::new(),
         };
         Self {
             shared: Arc::new(shared),
@@ -148,6 +151,27 @@ impl TransactionClient {
         let mut client = self.clone();
         client.mode.allows_large_one_phase = true;
         client
+    }
+
+    /// Returns a client whose requests go before this one's at an overloaded store.
+    fn for_renewals(&self) -> Self {
+        let old = &self.shared.router;
+        let shared = self.shared.renewals.get_or_init(|| {
+            let mut router = Router::new(
+                old.runtime.clone(),
+                old.pd.clone(),
+                old.keyspace.clone(),
+                old.options.clone(),
+            );
+            router.source = old.source;
+            router.when_full = old.when_full;
+            router.is_urgent = true;
+            Self::new(router, self.shared.tso.clone()).shared
+        });
+        Self {
+            shared: shared.clone(),
+            ..self.clone()
+        }
     }
 
     /// Returns a client with caches of its own, which writes as an etcd front and treats a full disk in a given way.

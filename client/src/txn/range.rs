@@ -6,7 +6,7 @@ use crate::cursor::Cursor;
 use crate::error::{Error, Result};
 use crate::key::Prefix;
 use crate::raw::{Checksum, ScanOptions, range};
-use crate::routing::retry::{Backoff, Effect, Retry, RetryBudget};
+use crate::routing::retry::{Effect, Retry, RetryBudget, Wait};
 use crate::routing::{Target, expect};
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -155,7 +155,7 @@ impl TransactionClient {
                 TransactionError::Client(error) => return Err(error),
                 error => {
                     budget
-                        .backoff(Retry::not_executed(Backoff::Exponential, error.to_string()))
+                        .backoff(Retry::not_executed(Wait::Exponential, error.to_string()))
                         .await?
                 }
             }

@@ -7,7 +7,7 @@ use super::buffer::Ending;
 use super::escalation::Escalation;
 use super::transaction::Mode;
 use super::{Transaction, TransactionClient, TransactionError, TransactionResult};
-use crate::routing::retry::{Backoff, Effect, Retry};
+use crate::routing::retry::{Effect, Retry, Wait};
 use crate::tso::Timestamp;
 
 /// The result of [`TransactionClient::run_with_timestamp`].
@@ -131,9 +131,9 @@ impl TransactionClient {
             }
             // An escalated attempt waits in the stores' queues instead.
             let backoff = if escalation.is_due() {
-                Backoff::None
+                Wait::None
             } else {
-                Backoff::Exponential
+                Wait::Exponential
             };
             let retry = Retry::not_executed(backoff, error.to_string());
             budget

@@ -204,18 +204,22 @@ impl Snapshot {
         let mut reads = self.reads;
         while !keys.is_empty() {
             let asked = std::mem::take(&mut keys);
-            let sent = self
-                .shared
-                .router
-                .send_sharded(call, reads, asked, |context, keys| {
-                    BatchGetRequest {
-                        context: self.context(context),
-                        keys,
-                        version: self.timestamp.version(),
-                        need_commit_ts: self.validates.is_some(),
-                    }
-                    .into()
-                });
+            let router = &self.shared.router;
+            let mut round = router.budget(call, reads);
+            // A validation needs no values, and must not hold more of them than one response has.
+            if self.validates.is_some() {
+                round = round.with_one_response_per_shard();
+            }
+            let request = |context, keys| {
+                BatchGetRequest {
+                    context: self.context(context),
+                    keys,
+                    version: self.timestamp.version(),
+                    need_commit_ts: self.validates.is_some(),
+                }
+                .into()
+            };
+            let sent = router.send_all(&mut round, asked, request, &|_, _| {});
             let mut errors = Vec::new();
             for (asked, answer) in sent.await? {
                 let response: BatchGetResponse = expect(&budget, answer)?;

@@ -10,7 +10,7 @@ use super::spans::WatchSpan;
 use crate::error::{Error, quote};
 use crate::options::Api;
 use crate::routing::Router;
-use crate::routing::retry::{Backoff, Effect, Retry};
+use crate::routing::retry::{Effect, Retry, Wait};
 use crate::tso::Tso;
 use std::sync::Arc;
 use std::time::Duration;
@@ -203,7 +203,7 @@ pub(super) async fn wait_for_pd_time(
             "a region's last change is {lead:.1?} ahead of PD's time: try again after that, and check the clocks with `yadkv ctl doctor`"
         );
         budget
-            .backoff(Retry::not_executed(Backoff::AtLeast(lead), cause))
+            .backoff(Retry::not_executed(Wait::AtLeast(lead), cause))
             .await?;
     }
 }

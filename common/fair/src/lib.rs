@@ -8,15 +8,22 @@
 //!
 //! A [`Budget`] applies both to bytes. [`Unsent`] has the budgets of the responses that clients have not read, and closes
 //! the connections that hold on to them. A response that cannot be refused waits for its room with a [`Reservation`].
+//!
+//! An [`Admission`] is a fair queue that refuses what has waited too long. A [`TokenBucket`] does the arithmetic of every
+//! rate limit.
 
+mod admission;
 mod budget;
 mod client;
 mod queue;
 mod reservation;
+mod token_bucket;
 mod unsent;
 
+pub use admission::{Admission, Claim};
 pub use budget::{Budget, Held, Share, has_room};
 pub use client::{Client, ClientId, Observer, Resource};
-pub use queue::FairQueue;
+pub use queue::{FairQueue, Priority};
 pub use reservation::{Pinned, Reservation};
+pub use token_bucket::TokenBucket;
 pub use unsent::{Outbox, Unsent};

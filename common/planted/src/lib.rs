@@ -50,6 +50,8 @@ bugs! {
     RoundOvertakes = "round-overtakes",
 
     // The store's core.
+    /// A request has no deadline, so an overloaded store works for callers who have gone.
+    DeadlineIgnored = "deadline-ignored",
     /// A worker does not ask its driver to sync the log, and so acknowledges entries that are only written.
     FsyncSkipped = "fsync-skipped",
     /// A read checks its lease against a time from before the request, as it would with a cached clock.

@@ -17,6 +17,7 @@ use futures::future::{join_all, try_join_all};
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::runtime::{CallError, Runtime};
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::recoverypb::{
     Inventory, Phase, Plan, RecoverRequest, RecoverResponse, RecoveryRecord, Step,
 };
@@ -29,7 +30,6 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which the stores may still report contact with a server that has just stopped.
 const CONTACT_LINGERS: Duration = Duration::from_secs(12);
-const RETRY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Stores {
     runtime: Arc<dyn Runtime>,
@@ -111,6 +111,7 @@ impl Stores {
             inventories,
             ballot: 0,
         };
+        let mut backoff = Backoff::USUAL;
         loop {
             stores.inventories = stores.on_all(Step::Inspect, None).await?;
             match stores.inventories.iter().find_map(&objection) {
@@ -118,7 +119,12 @@ impl Stores {
                 Some(reason) if stores.runtime.now().since(started) > CONTACT_LINGERS => {
                     return Err(Error::Failed(reason));
                 }
-                Some(_) => stores.runtime.sleep(3 * RETRY).await,
+                Some(_) => {
+                    stores
+                        .runtime
+                        .sleep(backoff.delay(stores.runtime.random()))
+                        .await
+                }
             }
         }
     }
@@ -226,6 +232,7 @@ impl Stores {
         };
         let failed = |reason: &str| Err(Error::Failed(format!("the store at {address}: {reason}")));
         let started = self.runtime.now();
+        let mut backoff = Backoff::USUAL;
         loop {
             let response = self
                 .runtime
@@ -253,7 +260,9 @@ impl Stores {
                     "no response ({reason}). Start it, or name it in --lost-stores if it is gone permanently"
                 ));
             }
-            self.runtime.sleep(RETRY).await;
+            self.runtime
+                .sleep(backoff.delay(self.runtime.random()))
+                .await;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Forwards gRPC requests from a follower to the leader.
 //!
-//! If the leader is unreachable or deposed, the caller retries every [`RETRY_INTERVAL`] for up to
+//! If the leader is unreachable or deposed, the caller retries for up to
 //! [`HOLD_MAX`]. A forwarded request is marked and never forwarded again, so it cannot loop between
 //! members. A write may reach two leaders. At worst, the second wastes ids or refuses it as a duplicate.
 
@@ -24,7 +24,6 @@ use yadkv_tls::Tls;
 
 /// The gRPC metadata key and HTTP header that mark a forwarded request.
 pub const FORWARDED: &str = "yadkv-forwarded";
-pub const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEEP_ALIVE: Duration = Duration::from_secs(2);

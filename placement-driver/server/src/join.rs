@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 use yadkv_placement_core::{Config as CoreConfig, ConfigError};
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::release;
 use yadkv_proto::yadkvpb::placement_client::PlacementClient;
 use yadkv_proto::yadkvpb::{JoinMemberRequest, JoinMemberResponse};
@@ -30,7 +31,6 @@ pub enum JoinError {
     Rejected(String),
 }
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout per member, which may have to forward to a leader that needs a quorum.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -86,6 +86,7 @@ async fn join(
     tls: &Tls,
 ) -> Result<JoinMemberResponse, String> {
     let mut warnings = LogThrottle::default();
+    let mut backoff = Backoff::USUAL;
     loop {
         let mut failures = Vec::new();
         for member in members {
@@ -103,7 +104,7 @@ async fn join(
             let reason = failures.join("; ");
             tracing::warn!(reason, "waiting to join the cluster");
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        tokio::time::sleep(backoff.delay(fastrand::u64(..))).await;
     }
 }
 

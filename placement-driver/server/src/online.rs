@@ -12,11 +12,11 @@ use crate::handle::Handle;
 use crate::service::LeaderDispatcher;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Response, Status};
 use yadkv_access_server::loopback_only::LocalOnly;
 use yadkv_placement_core::RequestError;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::pdpb::RequestHeader;
 use yadkv_proto::storagepb::Setting;
 use yadkv_proto::yadkvpb::{ShareSettingsRequest, ShareSettingsResponse};
@@ -26,9 +26,6 @@ use yadkv_settings::parse::Assignment;
 
 /// The effective settings.
 pub type Settings = Arc<Live<Config>>;
-
-/// The retry interval while the member is busy.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The settings that can change online. The others need a restart:
 ///
@@ -139,6 +136,7 @@ async fn share(
 pub async fn follow(settings: Settings, member: Handle, stop: CancellationToken) {
     let mut state = member.state();
     let mut known: Arc<[Setting]> = Arc::default();
+    let mut backoff = Backoff::USUAL;
     loop {
         let changed = state.wait_for(|state| state.settings != known);
         let shared = tokio::select! {
@@ -149,10 +147,13 @@ pub async fn follow(settings: Settings, member: Handle, stop: CancellationToken)
         let written: Vec<_> = shared.iter().filter_map(written).collect();
         let followed = settings.follow(&written, is_shared, |config| configure(&member, config));
         match followed.await {
-            Ok(()) => known = shared,
+            Ok(()) => {
+                known = shared;
+                backoff.reset();
+            }
             Err(error) => {
                 tracing::warn!(%error, "cluster-wide settings are not effective yet");
-                tokio::time::sleep(RETRY_INTERVAL).await;
+                tokio::time::sleep(backoff.delay(fastrand::u64(..))).await;
             }
         }
     }

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Code, Request, Response, Status, Streaming};
 use yadkv_placement_core::MemberAddress;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::id::PeerId;
 use yadkv_proto::yadkvpb::transport_client::TransportClient;
 use yadkv_proto::yadkvpb::transport_server::Transport;
@@ -35,8 +36,6 @@ const REMOVED: Code = Code::NotFound;
 /// The limit on bundles per frame.
 const BUNDLES_MAX: usize = 64;
 const FRAMES_IN_FLIGHT: usize = 4;
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The idle time before a keepalive ping, and the ping's timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
@@ -147,7 +146,7 @@ impl Link {
     /// Streams and reconnects. After each failure it notifies the driver and drops the queued
     /// messages.
     async fn run(mut self) {
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = Backoff::USUAL;
         let mut warnings = LogThrottle::default();
         while !self.queue.is_closed() {
             let connector = self.tls.connector();
@@ -159,18 +158,14 @@ impl Link {
                 }
                 Err(error) => (Duration::ZERO, error_text::cause(&error)),
             };
-            backoff = if lasted >= BACKOFF_MAX {
-                BACKOFF_MIN
-            } else {
-                (backoff * 2).min(BACKOFF_MAX)
-            };
+            backoff.reset_if_lasted(lasted);
             // An untrusted certificate would not be reported anywhere else.
             match self.tls.is_on().then(|| warnings.warn()).flatten() {
                 Some(_) => tracing::warn!(member = self.to.id.0, reason, "member is unreachable"),
                 None => tracing::debug!(member = self.to.id.0, reason, "member is unreachable"),
             }
             self.handle.unreachable(PeerId(self.to.id.0));
-            tokio::time::sleep(backoff).await;
+            tokio::time::sleep(backoff.delay(fastrand::u64(..))).await;
             while self.queue.try_recv().is_ok() {}
         }
     }

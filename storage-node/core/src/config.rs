@@ -46,8 +46,8 @@ pub struct Config {
     pub parked_max: usize,
     /// Maximum interval between a region's heartbeats to PD. Default 60 s.
     pub region_heartbeat: Duration,
-    /// Total size of the Raft logs at which writes fail with `DiskFull`. Default 64 GiB. It bounds
-    /// the entries retained for an unavailable store.
+    /// Total size of the Raft logs at which writes fail with `DiskFull`. Default 64 GiB. From half
+    /// of it, the logs keep no entries for an unavailable store.
     pub log_bytes_max: u64,
     /// Target region size; a region splits at 1.5 times this. Default 256 MiB; 16 KiB to 64 GiB.
     /// Smaller regions add idle overhead; larger ones move more slowly and allow less parallelism.

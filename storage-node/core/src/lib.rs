@@ -10,6 +10,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
+//! | [`admission`] | decides when a write may start |
 //! | [`dispatch`] | validates and routes requests; start reading here |
 //! | [`recovery`] | disaster recovery and dumps, which work on the engines while Raft is stopped |
 //! | [`feed`] | the change feed that serves watches |
@@ -43,6 +44,7 @@
 // seldom moved.
 #![allow(clippy::result_large_err, clippy::large_enum_variant)]
 
+pub mod admission;
 pub mod bulk;
 pub mod closed_ts;
 pub mod config;

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::runtime::CallError;
 use yadkv_consensus::LogStore;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::metapb::{Store, StoreState};
 use yadkv_proto::recoverypb::MetadataCopy;
 use yadkv_proto::time::Moment;
@@ -34,7 +35,6 @@ pub const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The number of other stores that a round asks. Those that share regions with this one come first.
 const WITNESSES_MAX: usize = 32;
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
-const RETRY: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time between two writes of the log sequences, each of which costs an fsync.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -159,6 +159,7 @@ impl Renewal<'_> {
             .map(|copy| copy.stores.clone())
             .unwrap_or_default();
         let began = pd.now();
+        let mut backoff = Backoff::BRIEF;
         loop {
             let asked = pd.now();
             match self.round(&mut stores).await? {
@@ -169,7 +170,7 @@ impl Renewal<'_> {
                     );
                     return Ok(asked);
                 }
-                Round::Unanswered | Round::Undecided => pd.sleep(RETRY).await,
+                Round::Unanswered | Round::Undecided => pd.back_off(&mut backoff).await,
             }
         }
     }

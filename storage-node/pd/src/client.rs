@@ -15,6 +15,7 @@ use std::task::Poll;
 use std::time::Duration;
 use yadkv_client::runtime::{CallError, Runtime};
 use yadkv_proto::api::{PdRequest, PdResponse};
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::extensionpb::Evidence;
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::pdpb::{
@@ -334,6 +335,10 @@ impl Pd {
 
     pub(crate) fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         self.transport.sleep(duration)
+    }
+
+    pub(crate) fn back_off(&self, backoff: &mut Backoff) -> BoxFuture<'static, ()> {
+        self.sleep(backoff.delay(self.transport.random()))
     }
 
     pub(crate) fn sleep_until(&self, moment: Moment) -> BoxFuture<'static, ()> {

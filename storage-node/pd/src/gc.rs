@@ -10,6 +10,7 @@ use futures::StreamExt;
 use futures::channel::mpsc::{Receiver, Sender, channel};
 use parking_lot::Mutex;
 use std::time::Duration;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{ReportResolvedRequest, ReportResolvedResponse, ResolvedRange};
 use yadkv_storage_core::mvcc::unresolved::UnresolvedLock;
@@ -18,7 +19,6 @@ use yadkv_storage_core::txn::gc;
 
 /// Maximum ranges per report message.
 const RANGES_MAX: usize = 4096;
-const RETRY: Duration = Duration::from_secs(1);
 /// The target duration of a GC pass. A longer one leaves garbage for scans to skip; a shorter one
 /// adds client latency.
 const PASS_DURATION: Duration = Duration::from_secs(260);
@@ -65,6 +65,7 @@ async fn report(
     gc_state: &GcState,
     mut wake_ups: [Sender<()>; 2],
 ) {
+    let mut backoff = Backoff::LONG;
     let mut target = 0;
     loop {
         let ranges = match target {
@@ -91,6 +92,7 @@ async fn report(
         };
         let interval = match response {
             Ok(response) => {
+                backoff.reset();
                 target = response.target;
                 store
                     .dispatcher
@@ -109,7 +111,7 @@ async fn report(
                     reason = reason(&error),
                     "cannot report resolved timestamps to PD"
                 );
-                RETRY
+                backoff.delay(store.pd.transport.random())
             }
         };
         store.pd.sleep(interval).await;

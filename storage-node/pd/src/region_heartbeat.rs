@@ -1,7 +1,7 @@
 //! The region heartbeat stream to the PD leader, which returns operator steps.
 //!
 //! Whenever the stream opens, the workers report every region that they lead. A broken stream is
-//! reopened after [`RETRY`].
+//! reopened after a backoff.
 
 use crate::client::{CALL_TIMEOUT, address_of, reason, unavailable};
 use crate::{Host, LocalStore};
@@ -9,8 +9,8 @@ use futures::channel::mpsc;
 use futures::future::select;
 use futures::{SinkExt, Stream, StreamExt};
 use std::pin::pin;
-use std::time::Duration;
 use yadkv_client::runtime::CallError;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
 use yadkv_storage_core::raftstore::message::{
@@ -20,18 +20,20 @@ use yadkv_storage_core::raftstore::task::SplitTask;
 
 /// Maximum queued heartbeats. Beyond that, workers keep the latest one of each region.
 pub const QUEUE: usize = 4096;
-const RETRY: Duration = Duration::from_millis(200);
 
 /// Runs until it is dropped.
 pub async fn run(
     store: &LocalStore,
     mut reports: impl Stream<Item = RegionHeartbeatRequest> + Unpin,
 ) {
+    let mut backoff = Backoff::USUAL;
     loop {
+        let opened = store.pd.now();
         if let Err(error) = stream(store, &mut reports).await {
             tracing::debug!(reason = reason(&error), "region heartbeat stream ended");
         }
-        store.pd.sleep(RETRY).await;
+        backoff.reset_if_lasted(store.pd.now().since(opened));
+        store.pd.back_off(&mut backoff).await;
     }
 }
 

@@ -9,6 +9,7 @@ use crate::{LocalStore, Pd};
 use std::time::Duration;
 use yadkv_client::runtime::CallError;
 use yadkv_engine::Engine;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::metapb::{Region, Store};
 use yadkv_proto::pdpb;
@@ -19,8 +20,6 @@ use yadkv_storage_core::raftstore::message::{Input, LifecycleInput};
 use yadkv_storage_core::region::layout::FORMAT;
 use yadkv_storage_core::region::records;
 use yadkv_storage_core::region::records::StoreError;
-
-const RETRY: Duration = Duration::from_millis(200);
 
 /// The reason why a store cannot join the cluster.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +61,7 @@ where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<T, CallError>>,
 {
+    let mut backoff = Backoff::USUAL;
     let mut last_reason = None;
     loop {
         match call().await {
@@ -73,7 +73,7 @@ where
                     tracing::info!(reason, "waiting for the placement driver to {what}");
                     last_reason = Some(reason);
                 }
-                pd.sleep(RETRY).await;
+                pd.back_off(&mut backoff).await;
             }
         }
     }

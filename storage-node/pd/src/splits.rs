@@ -6,9 +6,9 @@
 use crate::client::{check, reason};
 use crate::{LocalStore, superseded};
 use futures::{Stream, StreamExt};
-use std::time::Duration;
 use yadkv_client::runtime::CallError;
 use yadkv_proto::api::GetRegionById;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Region;
 use yadkv_proto::pdpb::{
@@ -25,7 +25,6 @@ use yadkv_storage_core::raftstore::task::SplitIdRequest;
 pub const QUEUE: usize = 1024;
 const CONCURRENCY: usize = 16;
 const REPORT_TRIES: u32 = 3;
-const RETRY: Duration = Duration::from_millis(100);
 
 /// The task that runs the jobs.
 pub struct Splits<'a> {
@@ -141,6 +140,7 @@ impl Splits<'_> {
             header: self.store.header(),
             regions,
         };
+        let mut backoff = Backoff::USUAL;
         for _ in 0..REPORT_TRIES {
             let sent = self
                 .store
@@ -155,7 +155,7 @@ impl Splits<'_> {
                 }
                 Err(error) => {
                     tracing::debug!(reason = reason(&error), "split report failed");
-                    self.store.pd.sleep(RETRY).await;
+                    self.store.pd.back_off(&mut backoff).await;
                 }
             }
         }

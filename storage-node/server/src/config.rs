@@ -13,7 +13,6 @@ use yadkv_access_server::cross_site::Guard;
 use yadkv_backup::JobLimits;
 use yadkv_backup_storage::Destination;
 use yadkv_client::TlsFiles;
-use yadkv_engine::Statistics;
 use yadkv_settings::address;
 use yadkv_storage_core::config::{ConfigError, check};
 use yadkv_tls::Settings as TlsSection;
@@ -78,7 +77,8 @@ pub struct StoreSection {
     /// more, and watches can add another 4 sixteenths, or 160 MiB if that is more.
     #[serde(with = "yadkv_settings::size")]
     pub memory: ByteSize,
-    /// Total size of the Raft logs at which writes are rejected. Default 64 GiB; at least 64 MiB.
+    /// Total size of the Raft logs at which writes are rejected. Default 64 GiB; at least 64 MiB. From half of it, or earlier
+    /// on a small disk, the logs keep no entries for a store that is down.
     #[serde(with = "yadkv_settings::size")]
     pub log_size: ByteSize,
     /// Raft workers, which share as few threads as their load allows. Defaults to a quarter of the CPU cores, at most 16;
@@ -358,12 +358,6 @@ impl Config {
     /// The Raft log index. Exceeding it triggers log compaction.
     pub fn log_index_bytes(&self) -> usize {
         self.memory(2)
-    }
-
-    /// Returns whether the Raft logs use half of `store.log_size`, or their index all its memory.
-    pub fn must_compact_logs(&self, log: &Statistics) -> bool {
-        log.disk_bytes.saturating_sub(log.spare_bytes) > self.store.log_size.as_u64() / 2
-            || log.memory_bytes > self.log_index_bytes() as u64
     }
 
     /// The size of a log segment, which the cleaner reads whole.

@@ -4,9 +4,8 @@
 //! queried counts as full. If a write fails anyway, the node stops and restarts after
 //! [`wait_for_space`].
 //!
-//! - Log compaction is forced when the logs, excluding recycled segments, reach half of
-//!   `store.log_size`, or when their index exceeds its memory budget. A full disk does not force
-//!   it, because it needs a flush of the data engine.
+//! - Log compaction is forced when the logs, excluding recycled segments, reach half of their [allowance](log_allowance),
+//!   or when their index exceeds its memory budget.
 //! - A store whose level 0 is full while corruption pauses compaction counts as having a full disk.
 //! - Large logs are rewritten in the background if a sixteenth of them is dead, or if that unblocks
 //!   writes. This is skipped once most of the reserve is used.
@@ -36,6 +35,8 @@ pub(crate) const RESERVE_BYTES: u64 = 256 << 20;
 const CRITICAL_BYTES: u64 = RESERVE_BYTES / 2;
 /// A rewrite is worthwhile once `1 / RECLAIM_DIVISOR` of the used log space is dead.
 const RECLAIM_DIVISOR: u64 = 16;
+/// The allowance of the logs is at least this many segments, because compaction cannot free the last few.
+const ALLOWED_SEGMENTS_MIN: u64 = 6;
 /// At 200 MB/s the reserve lasts longer than this.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum downtime after a full disk, because the exhausted resource may be one that is not
@@ -92,8 +93,8 @@ impl DiskWatch {
     /// Starts log compaction and space reclamation if they are due.
     fn reclaim(&mut self) {
         let log = self.log.engine().recent_statistics();
-        let bytes_max = self.log_bytes_max();
-        if self.settings.borrow().must_compact_logs(&log) {
+        let bytes_max = log_allowance(&self.settings.borrow(), &log, self.free);
+        if must_compact_logs(&self.settings.borrow(), &log, self.free) {
             self.router.offer(|| Input::Store(StoreInput::CompactLogs));
         }
         let runs = self
@@ -152,18 +153,37 @@ impl DiskWatch {
         if is_stuck && !was {
             tracing::warn!(%data_dir, "writes are refused until the corrupt SST files are gone, because level 0 is full");
         } else if full && !was {
+            let advice = if level == DiskSpace::Normal {
+                "the Raft logs have reached store.log_size"
+            } else {
+                "free space on this disk"
+            };
             tracing::warn!(
                 %data_dir,
                 ?available,
                 needed = RESERVE_BYTES,
                 log_bytes,
                 log_bytes_max = self.log_bytes_max(),
-                "writes are refused: free space on this disk, or raise store.log_size"
+                "writes are refused: {advice}"
             );
         } else if was && !full {
             tracing::info!(%data_dir, ?available, log_bytes, "writes are accepted again");
         }
     }
+}
+
+/// Returns the size that the Raft logs may have: `store.log_size`, but at most half of what the disk could give them.
+fn log_allowance(config: &Config, log: &Statistics, free: u64) -> u64 {
+    let room = log.disk_bytes.saturating_add(free);
+    let of_disk = room.saturating_sub(RESERVE_BYTES) / 2;
+    let least = ALLOWED_SEGMENTS_MIN * config.log_segment_bytes();
+    of_disk.max(least).min(config.store.log_size.as_u64())
+}
+
+/// Returns whether the Raft logs use half of their allowance, or their index all its memory.
+pub(crate) fn must_compact_logs(config: &Config, log: &Statistics, free: u64) -> bool {
+    is_large(log, log_allowance(config, log, free))
+        || log.memory_bytes > config.log_index_bytes() as u64
 }
 
 /// Returns the log size without the recycled segments.
@@ -230,6 +250,23 @@ mod tests {
             memory_bytes: 0,
         };
         Reclaim::due(&log, bytes_max, free)
+    }
+
+    #[test]
+    fn the_logs_give_way_long_before_they_fill_a_small_disk() {
+        let mut config = Config::default();
+        config.store.memory = bytesize::ByteSize::mib(256);
+        let must_compact = |log_mib: u64, disk_mib: u64| {
+            let log = Statistics {
+                disk_bytes: log_mib << 20,
+                ..Statistics::default()
+            };
+            must_compact_logs(&config, &log, (disk_mib - log_mib) << 20)
+        };
+        assert!(!must_compact(190, 1024));
+        assert!(must_compact(200, 1024));
+        assert!(!must_compact(200, 100 << 10));
+        assert!(!must_compact(16, 100), "the last segments stay");
     }
 
     #[test]

@@ -116,7 +116,7 @@ async fn keys_values_and_ranges_out_of_bounds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn responses_are_limited_and_scans_use_smaller_pages() {
+async fn responses_are_limited_and_the_sdk_asks_for_smaller_ones() {
     let cluster = Cluster::start(&["bootstrap.borders=[]", "store.memory=64MiB"]);
     // With the default of 2 s, a busy machine would be asked for the same 70 MiB several times.
     let options = Options {
@@ -139,9 +139,11 @@ async fn responses_are_limited_and_scans_use_smaller_pages() {
     // share.
     let found = raw.batch_get(keys[..70].to_vec()).await.unwrap();
     assert!(found.iter().all(|found| found.as_ref() == Some(&value)));
-    let error = raw.batch_get(keys.clone()).await.unwrap_err();
-    assert!(matches!(error, Error::TooLarge { .. }), "{error}");
-    assert!(error.to_string().contains("fewer"), "{error}");
+    // The store refuses this response, and the SDK asks for it in parts.
+    let found = raw.batch_get(keys.clone()).await.unwrap();
+    assert!(found.iter().all(|found| found.as_ref() == Some(&value)));
+    let refused = cluster.metric("yadkv_store_request_errors_total{kind=\"too_large\"}");
+    assert_eq!(refused, Some(1.0));
     let scan = raw.scan_all("large-", "large.", Default::default());
     let found = scan.await.unwrap();
     assert!(

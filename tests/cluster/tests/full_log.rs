@@ -1,85 +1,67 @@
-//! When the Raft logs reach their size limit, writes fail with an error that names the setting, and
-//! everything else keeps working.
+//! The Raft logs keep entries for a store that is down only while they have room, and never stop the writes.
 
 use std::time::Duration;
-use yadkv_client::{Client, Error, Options, RawClient};
-use yadkv_test_kit::Cluster;
-use yadkv_test_kit::doctor::{self, Symptom};
+use yadkv_test_kit::regions::connect;
+use yadkv_test_kit::{Cluster, eventually};
 
 const LIMIT_MIB: usize = 64;
 const VALUE_BYTES: usize = 1 << 20;
-
-async fn connect(cluster: &Cluster, timeout: Duration) -> RawClient {
-    let options = Options {
-        timeout,
-        ..Options::default()
-    };
-    let client = Client::connect(cluster.endpoints.clone(), options);
-    client.await.unwrap().raw()
-}
+const KEYS: usize = 4;
+const LOG_BYTES: &str = "yadkv_store_disk_bytes{engine=\"log\"}";
 
 fn value(number: usize) -> Vec<u8> {
     vec![number as u8; VALUE_BYTES]
 }
 
-/// Writes 1 MiB values, starting at key `from`, and returns the first key that is rejected.
-async fn fill(raw: &RawClient, from: usize) -> usize {
-    for number in from..from + 10 * LIMIT_MIB {
-        if let Err(error) = raw.put(number.to_string(), value(number)).await {
-            assert!(matches!(error, Error::Unavailable { .. }), "{error:?}");
-            assert!(error.to_string().contains("store.log_size"), "{error}");
-            return number;
-        }
-    }
-    panic!("no write was refused");
-}
-
-/// A store that is down prevents log truncation until it has restarted and caught up.
+/// Only a leader truncates a log. One of the two stores that stay has the small limit, and the region's leader changes, so
+/// it must have the log truncated both as the leader and as a follower.
 #[tokio::test(flavor = "multi_thread")]
-async fn full_logs_refuse_writes_and_lose_nothing_until_the_missing_store_is_back() {
+async fn full_logs_give_way_and_the_missing_store_gets_a_snapshot() {
+    let mut cluster = Cluster::start(&[]);
+    let client = connect(&cluster).await;
+    let raw = client.raw();
+    let [small, large] = [0, 1].map(|place| cluster.store_id(place).to_string());
     let limit = format!("store.log_size={LIMIT_MIB}MiB");
-    let mut cluster = Cluster::start(&[&limit]);
-    let patient = connect(&cluster, Duration::from_secs(20)).await;
-    let hasty = connect(&cluster, Duration::from_secs(3)).await;
-    let (away, rest) = cluster.stores.split_last_mut().unwrap();
-    away.kill();
-    let written = fill(&hasty, 0).await;
-    assert!(written >= LIMIT_MIB / 2, "refused after {written} MiB");
+    cluster.ctl(&["config", "set", &limit, "--store", &small]);
+    cluster.stores[2].kill();
+    let (region, _) = yadkv_test_kit::regions::locate(&client.admin(), "0").await;
 
-    for store in &mut *rest {
-        store.kill();
-    }
-    for store in &mut *rest {
-        store.start();
-    }
-    patient.get("0").await.unwrap();
-    // Restarting rewrote the logs without duplicates, which may have freed some space.
-    let written = fill(&hasty, written).await;
-    for number in 0..written {
-        let found = patient.get(number.to_string()).await.unwrap();
-        assert!(found.as_deref() == Some(&value(number)[..]), "{number}");
-    }
-    assert_eq!(patient.get(written.to_string()).await.unwrap(), None);
-    doctor::assert_names(&cluster, Symptom::FullLog, "store");
-
-    cluster.stores[2].start();
-    let mut tries = 0;
-    while hasty.put("again", "1").await.is_err() {
-        tries += 1;
-        assert!(
-            tries < 20,
-            "the logs are still full although all stores are back"
+    let mut written = 0;
+    for leader in [&large, &small] {
+        cluster.transfer_leader(&region.id.to_string(), leader);
+        for _ in 0..3 * LIMIT_MIB / 2 {
+            let key = (written % KEYS).to_string();
+            raw.put(key, value(written)).await.unwrap();
+            written += 1;
+        }
+        eventually(
+            "the log is below its limit",
+            Duration::from_secs(60),
+            || {
+                let (_, metrics) =
+                    yadkv_test_kit::http::page(&cluster.status[0], "/metrics").ok()?;
+                let line = metrics
+                    .lines()
+                    .find_map(|line| line.strip_prefix(LOG_BYTES))?;
+                let bytes: f64 = line.trim().parse().unwrap();
+                (bytes < (LIMIT_MIB << 20) as f64).then_some(())
+            },
         );
     }
-    let most = written + 3 * LIMIT_MIB;
-    for number in written..most {
-        patient
-            .put(number.to_string(), value(number))
-            .await
-            .unwrap();
-    }
-    for number in 0..most {
-        let found = patient.get(number.to_string()).await.unwrap();
+
+    cluster.stores[2].start();
+    eventually("the replicas agree", Duration::from_secs(60), || {
+        cluster.rows(&["region", "check", &region.id.to_string()])
+    });
+    let is_installed = || {
+        let mut stores = cluster.stores.iter();
+        stores.any(|store| store.log().contains("snapshot installed"))
+    };
+    eventually("a snapshot arrives", Duration::from_secs(60), || {
+        is_installed().then_some(())
+    });
+    for number in written - KEYS..written {
+        let found = raw.get((number % KEYS).to_string()).await.unwrap();
         assert!(found.as_deref() == Some(&value(number)[..]), "{number}");
     }
 }

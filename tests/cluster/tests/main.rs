@@ -36,6 +36,7 @@ mod manual;
 mod members;
 mod merge;
 mod operations;
+mod overload;
 mod pd_outage;
 mod recovery;
 mod released_interface;

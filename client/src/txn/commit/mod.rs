@@ -619,7 +619,10 @@ impl Committer {
         let heartbeats = async {
             loop {
                 self.shared.router.runtime.sleep(HEARTBEAT_INTERVAL).await;
-                self.heartbeat(Pushes::Unchanged).await;
+                // Thousands of commits may wait for their turn at an overloaded store, and have no lock yet.
+                if self.held.contains_key(&self.primary) || self.reached.has(&self.primary) {
+                    self.heartbeat(Pushes::Unchanged).await;
+                }
             }
         };
         match select(pin!(work), pin!(heartbeats)).await {

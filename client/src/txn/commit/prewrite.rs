@@ -56,6 +56,8 @@ impl Committer {
                 self.reached.on_known(sent, response)
             };
             let sent = router.send_all(budget, mutations, make, &on_known).await;
+            // The prewrites may have extended the deadline.
+            others = others.within(budget);
             let mut again = Vec::new();
             for (sent, answer) in sent.map_err(without_effect)? {
                 let response: PrewriteResponse = expect(budget, answer)?;

@@ -60,6 +60,12 @@ impl ReachedKeys {
         }
     }
 
+    /// Returns whether a prewrite may have locked a key.
+    pub(super) fn has(&self, key: &Bytes) -> bool {
+        let index = self.keys.binary_search(key);
+        index.is_ok_and(|index| self.prewrites[index].load(Ordering::Relaxed) > 0)
+    }
+
     /// Returns the keys that a prewrite may have reached, and those for which `is_locked` holds.
     pub(super) fn to_roll_back(&self, is_locked: impl Fn(&Bytes) -> bool) -> Vec<Bytes> {
         let counted = self.keys.iter().zip(&self.prewrites);

@@ -15,7 +15,7 @@ use super::Status;
 use super::async_commit::AsyncStatus;
 use crate::error::Result;
 use crate::planted::{self, Planted};
-use crate::routing::retry::{Backoff, Retry, RetryBudget};
+use crate::routing::retry::{Retry, RetryBudget, Wait};
 use crate::tso::Timestamp;
 use crate::txn::error::is_below_safe_point;
 use crate::txn::outcome::CommitOutcome;
@@ -87,10 +87,8 @@ impl Shared {
                 }
                 Status::Alive(_) => {}
             }
-            let retry = Retry::not_executed(
-                Backoff::None,
-                "the transaction's primary key is still locked",
-            );
+            let retry =
+                Retry::not_executed(Wait::None, "the transaction's primary key is still locked");
             budget.backoff(retry).await?;
         }
     }

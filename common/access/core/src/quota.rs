@@ -3,6 +3,7 @@
 //! A request costs one **request unit**, and one more for each full KiB of the request and of its response.
 
 use std::time::Duration;
+use yadkv_fair::TokenBucket;
 use yadkv_proto::time::Moment;
 
 /// The longest wait for the bucket, which also bounds the number of waiting requests. A request that would
@@ -20,13 +21,10 @@ pub fn units_of(bytes: usize) -> f64 {
     (bytes >> 10) as f64
 }
 
-/// A token bucket that may go into debt, so that a large request passes and its successors wait.
+/// A tenant's rate on one server, and the measurement of its demand.
 #[derive(Debug)]
 pub struct Bucket {
-    /// Units per second.
-    rate: f64,
-    balance: f64,
-    refilled: Moment,
+    tokens: TokenBucket,
     /// The units that were spent since `measured`.
     spent: f64,
     has_throttled: bool,
@@ -37,9 +35,7 @@ pub struct Bucket {
 impl Bucket {
     pub fn new(rate: f64, now: Moment) -> Self {
         Self {
-            rate,
-            balance: 0.0,
-            refilled: now,
+            tokens: TokenBucket::new(rate, rate * BURST.as_secs_f64(), now),
             spent: 0.0,
             has_throttled: false,
             measured: now,
@@ -48,40 +44,28 @@ impl Bucket {
     }
 
     pub fn set_rate(&mut self, rate: f64, now: Moment) {
-        self.refill(now);
-        self.rate = rate;
-    }
-
-    fn refill(&mut self, now: Moment) {
-        let earned = self.rate * now.since(self.refilled).as_secs_f64();
-        self.balance = (self.balance + earned).min(self.rate * BURST.as_secs_f64());
-        self.refilled = self.refilled.max(now);
+        self.tokens.set_rate(rate, rate * BURST.as_secs_f64(), now);
     }
 
     /// Charges a request and returns its delay, or returns `None` if it must be rejected.
     pub fn admit(&mut self, units: f64, now: Moment) -> Option<Duration> {
-        self.refill(now);
-        self.has_throttled |= self.balance < 0.0;
-        let delay = if self.balance < 0.0 {
-            Duration::try_from_secs_f64(-self.balance / self.rate)
-                .ok()
-                .filter(|delay| *delay <= WAIT_MAX)?
-        } else {
-            Duration::ZERO
-        };
+        let delay = self.tokens.delay(now);
+        self.has_throttled |= !delay.is_zero();
+        if delay > WAIT_MAX {
+            return None;
+        }
         self.charge(units);
         Some(delay)
     }
 
     /// Returns whether [`Self::admit`] would reject a request.
     pub fn is_exhausted(&mut self, now: Moment) -> bool {
-        self.refill(now);
-        -self.balance > self.rate * WAIT_MAX.as_secs_f64()
+        self.tokens.delay(now) > WAIT_MAX
     }
 
     /// Charges units that are known only afterwards.
     pub fn charge(&mut self, units: f64) {
-        self.balance -= units;
+        self.tokens.charge(units);
         self.spent += units;
     }
 
@@ -94,7 +78,7 @@ impl Bucket {
         self.demand = self.demand.midpoint(used);
         // Clients that wait for their responses never show more demand than the rate allows.
         if std::mem::take(&mut self.has_throttled) {
-            self.demand.max(2.0 * self.rate)
+            self.demand.max(2.0 * self.tokens.rate())
         } else {
             self.demand
         }
@@ -107,49 +91,41 @@ impl Bucket {
 /// refused outright. GC deletes them again.
 #[derive(Debug)]
 pub struct Trickle {
-    bytes_per_second: f64,
+    bytes: TokenBucket,
     burst_bytes: f64,
-    /// The bytes that have been written and not yet earned back.
-    spent: f64,
-    refilled: Moment,
 }
 
 impl Default for Trickle {
     fn default() -> Self {
-        Self {
-            bytes_per_second: 4096.0,
-            burst_bytes: 65_536.0,
-            spent: 0.0,
-            refilled: Moment::default(),
-        }
+        Self::new(4096.0, 65_536.0)
     }
 }
 
 impl Trickle {
+    fn new(bytes_per_second: f64, burst_bytes: f64) -> Self {
+        Self {
+            bytes: TokenBucket::full(bytes_per_second, burst_bytes),
+            burst_bytes,
+        }
+    }
+
     /// Returns the allowance for the prewrites that make room in a full keyspace. An etcd front records each deletion
     /// with a put.
     pub fn reserve() -> Self {
-        Self {
-            bytes_per_second: 16_384.0,
-            burst_bytes: f64::from(128 << 20),
-            ..Self::default()
-        }
+        Self::new(16_384.0, f64::from(128 << 20))
     }
 
     /// Charges a write, or returns false if it must be refused. Half of the burst is kept for urgent ones, such
     /// as the status checks for which readers wait.
     pub fn admit(&mut self, bytes: usize, is_urgent: bool, now: Moment) -> bool {
-        let earned = self.bytes_per_second * now.since(self.refilled).as_secs_f64();
-        self.spent = (self.spent - earned).max(0.0);
-        self.refilled = self.refilled.max(now);
-        let limit = if is_urgent {
-            self.burst_bytes
+        let kept = if is_urgent {
+            0.0
         } else {
             self.burst_bytes / 2.0
         };
-        let fits = self.spent + bytes as f64 <= limit;
+        let fits = self.bytes.balance(now) - bytes as f64 >= kept;
         if fits {
-            self.spent += bytes as f64;
+            self.bytes.charge(bytes as f64);
         }
         fits
     }

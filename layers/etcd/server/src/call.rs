@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use hyper::header::HeaderValue;
 use std::task::Poll;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use yadkv_etcd_core::{Credentials, Error, Front, Requester, Result};
 use yadkv_fair::Reservation;
@@ -26,6 +26,7 @@ pub(crate) struct Call<'a> {
     pub(crate) token: Option<HeaderValue>,
     /// The client has sent the metadata `hasleader`, in order to move to another front rather than wait.
     pub(crate) requires_leader: bool,
+    pub(crate) timeout: Option<Duration>,
 }
 
 impl Call<'_> {
@@ -46,6 +47,7 @@ impl Call<'_> {
             requester: Requester {
                 client: self.caller.client.clone(),
                 reservation: self.reservation.clone(),
+                timeout: self.timeout,
             },
         }
     }

@@ -1,6 +1,6 @@
 //! Carries calls over gRPC.
 //!
-//! The header `grpc-timeout` is left to the client, which cancels the call. A status from the front would race with that,
+//! The client cancels a call at its `grpc-timeout`, and the front does not. A status from the front would race with that,
 //! and give the application another error than etcd does.
 
 use crate::call::Call;

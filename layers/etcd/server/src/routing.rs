@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use yadkv_etcd_core::{Code, Error, Front};
 use yadkv_fair::Reservation;
+use yadkv_proto::overload;
 use yadkv_tls::Caller;
 
 /// The gateway's prefixes. Clients that were written for etcd 3.3 use the second.
@@ -68,6 +69,7 @@ impl Routes {
             return gateway::refusal(&Error::relayed(Code::PERMISSION_DENIED, reason));
         }
         let is_true = |name| headers.get(name).is_some_and(|value| value == "true");
+        let timeout = headers.get(overload::TIMEOUT_HEADER);
         let call = Call {
             front: &self.front,
             stopping: &self.stopping,
@@ -77,6 +79,7 @@ impl Routes {
             reservation,
             token: headers.get("token").or(headers.get(AUTHORIZATION)).cloned(),
             requires_leader: is_true("hasleader") || is_true("grpc-metadata-hasleader"),
+            timeout: timeout.and_then(|header| overload::parse_timeout(header.as_bytes())),
         };
         let kind = headers.get(CONTENT_TYPE);
         if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {

@@ -20,6 +20,7 @@ use yadkv_etcd_core::proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use yadkv_etcd_core::{Code, Error, Result};
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::grpc::{CONNECTION_WINDOW, STREAM_WINDOW, SizedCodec};
 use yadkv_tls::{Connector, Tls, error_text};
 
@@ -30,7 +31,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// The time for which a call is repeated once etcd has responded. Before that, each member gets one attempt.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A larger page is requested again with fewer keys.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
@@ -177,6 +177,7 @@ impl GrpcSource {
         F: Future<Output = Result<T, Status>>,
     {
         let began = Instant::now();
+        let mut backoff = Backoff::LONG;
         loop {
             let (failures, session) = {
                 let link = self.link.lock();
@@ -211,7 +212,7 @@ impl GrpcSource {
                 return Err(Error::relayed(Code::UNAVAILABLE, reason));
             }
             tracing::warn!(reason, "a call to etcd has failed: trying again");
-            tokio::time::sleep(RETRY_DELAY).await;
+            tokio::time::sleep(backoff.delay(fastrand::u64(..))).await;
         }
     }
 }

@@ -4,7 +4,7 @@
 //! is that of gRPC requests, and a forwarded request is never forwarded again.
 
 use super::Http;
-use crate::forward::{FORWARDED, RETRY_INTERVAL};
+use crate::forward::FORWARDED;
 use crate::http_client::{self, FetchError, REDACT, forward};
 use crate::service::access::on_behalf;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
@@ -18,6 +18,7 @@ use tonic::{Code, Status};
 use yadkv_placement_core::RequestError;
 use yadkv_placement_core::config::HOLD_MAX;
 use yadkv_proto::api::{PdRequest, PdResponse};
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::pdpb::RequestHeader;
 
 /// The timeout for the leader's response, which may list very many regions.
@@ -42,6 +43,7 @@ impl Http {
             headers.insert(REDACT, HeaderValue::from_static("1"));
         }
         let deadline = Instant::now() + HOLD_MAX;
+        let mut backoff = Backoff::BRIEF;
         loop {
             let error = match serve().await {
                 Ok(response) => return Ok(response),
@@ -60,7 +62,9 @@ impl Http {
                 Ok(Ok(response)) if response.status() != StatusCode::SERVICE_UNAVAILABLE => {
                     return Ok(response);
                 }
-                _ if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
+                _ if Instant::now() < deadline => {
+                    tokio::time::sleep(backoff.delay(fastrand::u64(..))).await
+                }
                 Ok(Ok(response)) => return Ok(response),
                 _ => {
                     let reason = format!("the leader at {url} is not responding\n");

@@ -82,13 +82,12 @@ use yadkv_admin_api::member::{Header, Member, Members};
 use yadkv_admin_api::server::Problems;
 use yadkv_metrics::MetricRegistry;
 use yadkv_placement_core::{MemberAddress, Overview, RequestError};
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::id::PeerId;
 use yadkv_settings::http;
 
 /// The liveness timeout, which exceeds any write on a slow disk.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The retry interval while the inbox is full.
-const LIVENESS_RETRY: Duration = Duration::from_millis(50);
 
 /// The state shared by all endpoints.
 #[derive(Clone)]
@@ -321,9 +320,10 @@ async fn ready(http: Http) -> (StatusCode, Cow<'static, str>) {
 
 async fn live(http: Http) -> (StatusCode, &'static str) {
     let response = tokio::time::timeout(LIVENESS_TIMEOUT, async {
+        let mut backoff = Backoff::BRIEF;
         // Retry while the inbox is full.
         while !http.dispatcher.handle.ping().await {
-            tokio::time::sleep(LIVENESS_RETRY).await;
+            tokio::time::sleep(backoff.delay(fastrand::u64(..))).await;
         }
     });
     match response.await {

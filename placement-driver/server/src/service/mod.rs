@@ -15,11 +15,12 @@ pub mod streams;
 pub use shares::Shares;
 
 use crate::discovery::Discovery;
-use crate::forward::{FORWARDED, Forwarder, RETRY_INTERVAL, is_retryable};
+use crate::forward::{FORWARDED, Forwarder, is_retryable};
 use crate::handle::{Handle, Permit};
 use crate::metrics::Metrics;
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 use std::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -29,6 +30,8 @@ use yadkv_access_server::{Gate, Principal};
 use yadkv_placement_core::RequestError;
 use yadkv_placement_core::config::HOLD_MAX;
 use yadkv_proto::api::{PdRequest, PdResponse};
+use yadkv_proto::backoff::Backoff;
+use yadkv_proto::overload;
 
 /// Dispatches requests to the local member or the leader. Cheap to clone.
 #[derive(Clone)]
@@ -106,6 +109,9 @@ impl LeaderDispatcher {
         O: TryFrom<PdResponse, Error = PdResponse>,
     {
         let may_forward = !request.metadata().contains_key(FORWARDED);
+        let timeout = request.metadata().get(overload::TIMEOUT_HEADER);
+        let timeout = timeout.and_then(|header| overload::parse_timeout(header.as_bytes()));
+        let patience = overload::patience(timeout.unwrap_or(Duration::MAX));
         let principal = access::principal_of(&request);
         let request = PdRequest::from(request.into_inner());
         let name = request.name();
@@ -119,7 +125,7 @@ impl LeaderDispatcher {
             // Refusals are logged at a bounded rate, so that they cannot push the actions out of the log.
             self.authorize(&principal, request.clone())?;
         }
-        let served = self.serve_or_forward(&principal, request, may_forward);
+        let served = self.serve_or_forward(&principal, request, may_forward, patience);
         let result = match arguments {
             Some(arguments) => {
                 Box::pin(
@@ -145,11 +151,13 @@ impl LeaderDispatcher {
         principal: &Principal,
         request: PdRequest,
         may_forward: bool,
+        patience: Duration,
     ) -> Result<PdResponse, Status> {
         let deadline = Instant::now() + HOLD_MAX;
+        let mut backoff = Backoff::BRIEF;
         loop {
             let authorized = self.authorize(principal, request.clone())?;
-            let permit = self.admit(principal, &authorized).await?;
+            let permit = self.admit_within(principal, &authorized, patience).await?;
             let reason = match self.handle.request_holding(authorized, Some(permit)).await {
                 Ok(mut response) => {
                     self.filter(principal, &mut response);
@@ -171,7 +179,7 @@ impl LeaderDispatcher {
                 .await
             {
                 Err(error) if is_retryable(&error) && Instant::now() < deadline => {
-                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    tokio::time::sleep(backoff.delay(fastrand::u64(..))).await;
                 }
                 result => return result,
             }

@@ -1,11 +1,12 @@
 //! Each connection's share of PD's queue, and each tenant's share of that and of the timestamps. Whoever exceeds theirs
-//! waits, and delays nobody else.
+//! waits, and delays nobody else. A unary call that has waited too long is refused, as on a store.
 
 use super::LeaderDispatcher;
 use crate::clock;
 use crate::handle::Permit;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 use yadkv_access::quota::Bucket;
@@ -69,7 +70,22 @@ impl Share {
 }
 
 impl LeaderDispatcher {
-    /// Waits until a request fits into its caller's shares.
+    /// As [`Self::admit`], but refuses a request that has not had its turn in time.
+    pub(super) async fn admit_within(
+        &self,
+        principal: &Principal,
+        request: &PdRequest,
+        patience: Duration,
+    ) -> Result<Permit, Status> {
+        let admitted = tokio::time::timeout(patience, self.admit(principal, request)).await;
+        admitted.unwrap_or_else(|_| {
+            Err(Status::unavailable(
+                "the request has waited too long for its turn: PD is overloaded, so send less",
+            ))
+        })
+    }
+
+    /// Waits until a request fits into its caller's shares. A stream is not read meanwhile.
     pub(super) async fn admit(
         &self,
         principal: &Principal,

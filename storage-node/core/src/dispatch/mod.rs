@@ -151,6 +151,10 @@ impl Dispatcher {
             reply.respond(self.answer_store_call(&request, now.moment));
             return Next::Done;
         };
+        if now.moment >= reply.urgency().deadline {
+            reply.respond(kind.rejected(region_error::too_late()));
+            return Next::Done;
+        }
         if let Err(invalid) = options::check(&request, context, self.cluster) {
             reply.respond(kind.invalid(invalid.to_string()));
             return Next::Done;

@@ -4,6 +4,7 @@
 //! take turns, and each carries the changes since the last. Below the store's rate, no watcher waits.
 
 use std::time::Duration;
+use yadkv_fair::TokenBucket;
 use yadkv_proto::time::Moment;
 
 /// The longest time between a session's responses that pacing can cause.
@@ -12,31 +13,34 @@ const DELAY_MAX: Duration = Duration::from_millis(150);
 const BURST: u32 = 128;
 
 pub(super) struct Pacer {
-    /// The time between two responses.
-    spacing: Duration,
-    /// The time at which all responses so far would have been sent at that rate.
-    busy_until: Moment,
+    /// `None` without a limit.
+    responses: Option<TokenBucket>,
 }
 
 impl Pacer {
+    /// `spacing` is the time between two responses.
     pub(super) fn new(spacing: Duration) -> Self {
+        let limited = || TokenBucket::full(1.0 / spacing.as_secs_f64(), BURST.into());
         Self {
-            spacing,
-            busy_until: Moment(0),
+            responses: (!spacing.is_zero()).then(limited),
         }
     }
 
     /// Returns the time for the next response of a session whose last one was at `previous`.
     pub(super) fn take_turn(&mut self, previous: Moment, now: Moment) -> Moment {
+        let Some(responses) = &mut self.responses else {
+            return now;
+        };
         // Thousands of idle watchers must not use up the turns of a busy one.
         if now.since(previous) >= DELAY_MAX {
             return now;
         }
-        let allowed = self.spacing * BURST;
-        let backlog = self.busy_until.since(now);
-        self.busy_until = now.after((backlog + self.spacing).min(allowed + DELAY_MAX));
-        let turn = now.after(backlog.saturating_sub(allowed));
-        turn.min(previous.after(DELAY_MAX))
+        let delay = responses.delay(now);
+        // No response waits for a longer debt, so it would only prolong the pacing.
+        if delay < DELAY_MAX {
+            responses.charge(1.0);
+        }
+        now.after(delay).min(previous.after(DELAY_MAX))
     }
 }
 

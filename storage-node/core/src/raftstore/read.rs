@@ -304,6 +304,9 @@ impl ConfirmedRead {
             return self.responder.reject(region_error::fenced(self.view.id()));
         }
         let response = match &self.request {
+            StoreRequest::Export(_) if !self.responder.is_awaited() => {
+                error_response(Kind::Export, ReadError::Abandoned)
+            }
             StoreRequest::Export(export) => export::page(
                 engine,
                 &self.view,
@@ -376,8 +379,7 @@ async fn evaluate(
     let Some(caller) = responder.caller() else {
         return kind.rejected(region_error::stale_command());
     };
-    // Scans that were queued for a client that has gone would delay all others.
-    if kind.is_scan() && !caller.is_waiting() {
+    if !caller.is_waiting() {
         return error_response(kind, ReadError::Abandoned);
     }
     // Raise `max_ts` before taking the snapshot, so that later commits are above this read.
@@ -455,6 +457,7 @@ pub(crate) fn error_response(kind: Kind, error: ReadError) -> StoreResponse {
         }
         ReadError::TooLarge(_) => kind.rejected(region_error::non_retryable(error.to_string())),
         ReadError::Busy => kind.rejected(region_error::busy(&error.to_string())),
+        ReadError::Abandoned => kind.rejected(region_error::too_late()),
         other => kind.invalid(other.to_string()),
     }
 }

@@ -29,6 +29,7 @@ struct Entry {
     last: AtomicU64,
     reaches_pd: AtomicBool,
     is_disk_full: AtomicBool,
+    has_large_logs: AtomicBool,
 }
 
 /// The last heartbeat of a store.
@@ -69,6 +70,7 @@ impl StoreLiveness {
             last: now.0.into(),
             reaches_pd: false.into(),
             is_disk_full: false.into(),
+            has_large_logs: false.into(),
         });
         self.stores
             .rcu(|stores| stores.update(store, entry.clone()));
@@ -104,6 +106,21 @@ impl StoreLiveness {
         stores
             .get(&store)
             .is_some_and(|known| known.is_disk_full.load(Ordering::Relaxed))
+    }
+
+    pub fn set_large_logs(&self, store: StoreId, are_large: bool) {
+        if let Some(known) = self.stores.load().get(&store) {
+            known.has_large_logs.store(are_large, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the live stores whose last heartbeat has said that their Raft logs must shrink.
+    pub fn with_large_logs(&self, now: Moment) -> Vec<StoreId> {
+        let stores = self.stores.load();
+        let found = stores.iter().filter(|(_, known)| {
+            known.has_large_logs.load(Ordering::Relaxed) && known.at(now).age < TIMEOUT
+        });
+        found.map(|(store, _)| *store).collect()
     }
 
     /// Returns whether another store is alive and has steady contact with PD.

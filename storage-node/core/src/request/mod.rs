@@ -10,6 +10,7 @@ pub mod region_error;
 pub mod responder;
 pub mod stage;
 pub mod tenant;
+pub mod urgency;
 
 use responder::Kind;
 use std::sync::LazyLock;

@@ -196,6 +196,11 @@ pub fn busy(reason: &str) -> Error {
     }
 }
 
+/// The caller has gone, or its deadline has passed. This attempt has had no effect.
+pub fn too_late() -> Error {
+    yadkv_proto::overload::error("the request's time has run out")
+}
+
 /// The local data is corrupt. The client backs off until another peer is the leader.
 pub fn corrupt(reason: &str) -> Error {
     busy(&format!("{reason}; the replica is being replaced"))

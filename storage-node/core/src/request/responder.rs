@@ -5,6 +5,7 @@
 
 use super::region_error;
 use super::stage::Stage;
+use super::urgency::Urgency;
 use crate::config::RESPONSE_BYTES_MAX;
 use bytes::Bytes;
 use yadkv_access::Tenant;
@@ -33,9 +34,13 @@ use yadkv_proto::yadkvpb::{
 pub trait Caller: Send {
     fn respond(self: Box<Self>, response: StoreResponse);
 
-    /// Returns false once the request is cancelled, so that long work can stop.
+    /// Returns false once the request is cancelled or past its deadline. No work starts then, and long work stops.
     fn is_waiting(&self) -> bool {
         true
+    }
+
+    fn urgency(&self) -> Urgency {
+        Urgency::NONE
     }
 
     /// Records that the request is in a stage since `at`, or from now on.
@@ -451,6 +456,15 @@ impl Responder {
     /// Returns `None` after the response has been sent.
     pub fn caller(&self) -> Option<&dyn Caller> {
         self.reply.as_deref()
+    }
+
+    /// See [`Caller::is_waiting`].
+    pub fn is_awaited(&self) -> bool {
+        self.caller().is_some_and(Caller::is_waiting)
+    }
+
+    pub fn urgency(&self) -> Urgency {
+        self.caller().map_or(Urgency::NONE, Caller::urgency)
     }
 
     /// Returns the tenant that has sent the request, if it is one.

@@ -13,7 +13,6 @@ use crate::region::contended_keys::Contention;
 use crate::region::lock_wait::{LockWaitEntry, LockWaiter, WaitKind};
 use crate::region::view::RegionView;
 use crate::request::describe;
-use crate::request::responder::Caller;
 use crate::request::stage::Stage;
 use std::sync::Arc;
 use yadkv_engine::Engine;
@@ -151,6 +150,6 @@ impl LockWaiter for BlockedRead {
     }
 
     fn is_wanted(&self) -> bool {
-        self.task.responder.caller().is_some_and(Caller::is_waiting)
+        self.task.responder.is_awaited()
     }
 }

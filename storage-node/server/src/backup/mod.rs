@@ -77,7 +77,7 @@ pub fn start(
         connections: (config.backup.destinations.keys())
             .map(|name| (name.clone(), Arc::default()))
             .collect(),
-        rate_limit: Arc::default(),
+        rate_limit: Arc::new(RateLimit::new(0)),
         streams: Arc::default(),
         followed: Semaphore::new(FOLLOWED_MAX),
         queue: Semaphore::new(QUEUE),

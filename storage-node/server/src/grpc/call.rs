@@ -12,11 +12,10 @@ use std::time::Duration;
 use tonic::Status;
 use tonic::codegen::http::header::CONTENT_TYPE;
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use yadkv_proto::overload;
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
-static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
-/// Digits of a `grpc-timeout`.
-const DIGITS_MAX: usize = 8;
+static TIMEOUT: HeaderName = HeaderName::from_static(overload::TIMEOUT_HEADER);
 
 /// A call whose headers have arrived.
 pub struct Call {
@@ -28,6 +27,11 @@ impl Call {
     /// `/package.Service/Method`.
     pub fn path(&self) -> &str {
         self.request.uri().path()
+    }
+
+    /// Returns the time for which the client waits, if it has said so.
+    pub fn timeout(&self) -> Option<Duration> {
+        parse_timeout(self.request.headers())
     }
 
     /// Gives the request a value that a routed service can read from its extensions.
@@ -44,7 +48,7 @@ impl Call {
     where
         F: Future<Output = Result<Bytes, Status>>,
     {
-        let timeout = parse_timeout(self.request.headers());
+        let timeout = self.timeout();
         // Open the call outside the future, so that the future does not hold the headers.
         let opened = self.open(gate);
         async move {
@@ -186,19 +190,5 @@ fn success() -> HeaderMap {
 
 /// Returns the `grpc-timeout`, if it is present and valid.
 pub(super) fn parse_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let (unit, digits) = headers.get(&TIMEOUT)?.as_bytes().split_last()?;
-    if !(1..=DIGITS_MAX).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    let count = |so_far, digit: &u8| so_far * 10 + u32::from(digit - b'0');
-    let unit = match unit {
-        b'H' => Duration::from_secs(3600),
-        b'M' => Duration::from_secs(60),
-        b'S' => Duration::from_secs(1),
-        b'm' => Duration::from_millis(1),
-        b'u' => Duration::from_micros(1),
-        b'n' => Duration::from_nanos(1),
-        _ => return None,
-    };
-    Some(unit * digits.iter().fold(0, count))
+    overload::parse_timeout(headers.get(&TIMEOUT)?.as_bytes())
 }

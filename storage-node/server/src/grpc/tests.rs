@@ -1,18 +1,16 @@
 //! Tests of the gRPC server through an HTTP/2 client.
 
-use super::call::parse_timeout;
 use super::messages::{Chunks, LargeMessageGate, framed};
 use super::*;
 use futures::future::join_all;
 use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
-use proptest::prelude::*;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinHandle, yield_now};
-use tonic::codegen::http::{HeaderMap, HeaderValue, Request};
+use tonic::codegen::http::Request;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
@@ -275,24 +273,4 @@ async fn a_client_that_answers_pings_stays() {
     let (_served, client) = Served::with_client(keep_alive).await;
     tokio::time::sleep(3 * keep_alive).await;
     assert_eq!(receive(client.send("/one", &[], &[b"a"])).await, ok(b"a"));
-}
-
-fn time(text: &str) -> Option<Duration> {
-    let mut headers = HeaderMap::new();
-    headers.insert("grpc-timeout", HeaderValue::from_str(text).ok()?);
-    parse_timeout(&headers)
-}
-
-proptest! {
-    #[test]
-    fn a_timeout_is_up_to_eight_digits_and_a_unit(count in 0..100_000_000_u64, other in "[-+ 0-9HSmx]{0,11}") {
-        let nanos = [3_600_000_000_000, 60_000_000_000, 1_000_000_000, 1_000_000, 1000, 1];
-        for (unit, nanos) in "HMSmun".chars().zip(nanos) {
-            let read = time(&format!("{count}{unit}")).map(|time| time.as_nanos());
-            prop_assert_eq!(read, Some(u128::from(count) * nanos));
-        }
-        let digits = other.strip_suffix(['H', 'S', 'm']).unwrap_or("x");
-        let is_one = (1..=8).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit());
-        prop_assert_eq!(time(&other).is_some(), is_one);
-    }
 }

@@ -13,7 +13,7 @@ use crate::pd::metadata_copy;
 use crate::pd::store_heartbeat::{MachineMonitor, Sources};
 use crate::service::destroy_range::Destroyer;
 use crate::service::tikv::Service;
-use crate::service::{foreign_locks, purge};
+use crate::service::{flow_control, foreign_locks, purge};
 use crate::timing::Timing;
 use crate::transport::raft::receive::RaftReceiver;
 use crate::transport::snapshot::receive::IncomingSnapshots;
@@ -28,6 +28,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use yadkv_access_server::Principal;
@@ -187,10 +188,10 @@ impl Node {
             is_new: self.data.record.is_none(),
         };
         let pd_tasks = self.run_pd_tasks(config, addresses);
-        let flow_control = self
-            .handler
-            .flow_control
-            .run(&self.data.rocks, config.store.background_rate.as_u64());
+        let rate_max = config.store.background_rate.as_u64();
+        let flow_control = flow_control::run(&self.handler.writes, &self.data.rocks, rate_max);
+        // It evaluates commands, which must not delay the tasks below.
+        let _admission = AbortOnDropHandle::new(tokio::spawn(self.handler.clone().run_admission()));
         let metadata = metadata_copy::run(&store, self.recovery.metadata(), &self.handler.access);
         tokio::select! {
             () = self.run_lookups() => Ok(()),

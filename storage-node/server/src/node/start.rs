@@ -11,11 +11,11 @@ use crate::pd::StoreAddresses;
 use crate::recovery::RecoveryService;
 use crate::router::{Mailbox, Message, Router, WorkerHandle};
 use crate::service::RequestHandler;
-use crate::service::admission::Admission;
-use crate::service::flow_control::FlowControl;
 use crate::service::foreign_locks;
 use crate::service::read_pool::{PoolScheduler, ReadPool, ReadThread};
+use crate::service::request_budget::RequestBudget;
 use crate::service::response_budget::ResponseBudget;
+use crate::service::writes::Writes;
 use crate::status::resources;
 use crate::threads::apply::{ApplyQueues, ApplyThread};
 use crate::threads::digests::DigestThread;
@@ -150,8 +150,8 @@ impl Node {
             lookups,
             access: Access::new(recovery.gate().clone(), blocked, metrics.access.clone()).into(),
             metrics,
-            admission: Admission::new(config.request_bytes()).into(),
-            flow_control: FlowControl::default(),
+            request_budget: RequestBudget::new(config.request_bytes()).into(),
+            writes: Writes::default(),
             response_budget: ResponseBudget::new(
                 config.response_bytes(),
                 config.large_response_bytes(),

@@ -4,12 +4,11 @@
 //! together form one frame, in any order. Every id is answered once while the stream lasts; an
 //! unknown command gets an empty response.
 //!
-//! A command that waits for admission does not delay its own frame, and delays later frames by at
-//! most [`admission::WAIT_MAX`]. Reading pauses at [`IN_FLIGHT_MAX`] commands, or while the stream
+//! A command that waits for memory does not delay its own frame, and delays later frames by at
+//! most its patience. Reading pauses at [`IN_FLIGHT_MAX`] commands, or while the stream
 //! holds a quarter of the response budget. An undecodable frame ends the stream after the earlier
 //! responses.
 
-use super::admission;
 use super::client_go::FromClientGo;
 use super::pending_call::Deliver;
 use super::response_budget::{Backlog, Charge, tie};
@@ -24,7 +23,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
 use tonic::Status;
 use yadkv_access_server::Principal;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
@@ -188,16 +186,16 @@ impl Frames {
 
     /// Submits a frame's commands. Returns `None` if the sending half has closed.
     async fn submit_frame(&self, frame: BatchCommandsRequest) -> Option<()> {
-        let (now, deadline) = (clock::now(), Instant::now() + admission::WAIT_MAX);
+        let now = clock::now();
         let mut waiting = Vec::new();
         let mut caller = self.handler.access.client(&self.principal);
         for (id, request) in frame.request_ids.into_iter().zip(frame.requests) {
             let slot = match self.completions.clone().try_reserve_owned() {
                 Ok(slot) => slot,
                 Err(_) => {
-                    // Commands that wait for admission hold slots too, so finish them first to
+                    // Commands that wait for memory hold slots too, so finish them first to
                     // avoid a deadlock.
-                    self.admit_all(std::mem::take(&mut waiting), deadline).await;
+                    self.admit_all(std::mem::take(&mut waiting)).await;
                     let slot = self.completions.clone().reserve_owned().await.ok()?;
                     // A client that stops reading must not keep an old policy in this way.
                     caller = self.handler.access.client(&self.principal);
@@ -214,7 +212,7 @@ impl Frames {
                     };
                     waiting.extend(
                         self.handler
-                            .accept(&caller, IncomingRequest::new(request, deliver, now)),
+                            .accept(&caller, IncomingRequest::new(request, deliver, now, None)),
                     );
                 }
                 Err(unserved) => {
@@ -228,13 +226,13 @@ impl Frames {
                 }
             }
         }
-        self.admit_all(waiting, deadline).await;
+        self.admit_all(waiting).await;
         Some(())
     }
 
-    async fn admit_all<D: Deliver>(&self, waiting: Vec<IncomingRequest<D>>, deadline: Instant) {
+    async fn admit_all<D: Deliver>(&self, waiting: Vec<IncomingRequest<D>>) {
         let waiting = waiting.into_iter();
-        join_all(waiting.map(|arrived| self.handler.admit_until(arrived, deadline))).await;
+        join_all(waiting.map(|arrived| self.handler.wait_for_memory(arrived))).await;
     }
 }
 

@@ -17,6 +17,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::errorpb;
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::key::KeyRange;
@@ -32,8 +33,6 @@ const CONCURRENCY: usize = 16;
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The retry delay, about the duration of an election or split.
-const BACKOFF: Duration = Duration::from_millis(100);
 
 /// Destroys ranges. Cheap to clone.
 #[derive(Clone)]
@@ -107,6 +106,7 @@ impl Destroyer {
         };
         let mut remaining = keys::accessible_ranges(api == kv::ApiVersion::V2, &whole);
         let mut last_progress = Instant::now();
+        let mut backoff = Backoff::USUAL;
         while !remaining.is_empty() {
             // Regions split and merge meanwhile, so map the remaining ranges again.
             let parts = self.parts(remaining).await?;
@@ -120,6 +120,7 @@ impl Destroyer {
                 .await;
             if results.iter().any(|(done, _)| done.is_ok()) {
                 last_progress = Instant::now();
+                backoff.reset();
             }
             remaining = Vec::new();
             for (done, part) in results {
@@ -134,7 +135,7 @@ impl Destroyer {
                 }
             }
             if !remaining.is_empty() {
-                sleep(BACKOFF).await;
+                sleep(backoff.delay(fastrand::u64(..))).await;
             }
         }
         Ok(())

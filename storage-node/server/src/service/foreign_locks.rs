@@ -62,7 +62,7 @@ impl Node for Store<'_> {
 
     async fn execute(&self, request: StoreRequest) -> Option<StoreResponse> {
         // The only error is that the store is stopping.
-        let (response, _) = self.handler.execute(None, request).await.ok()?;
+        let (response, _) = self.handler.execute(None, request, None).await.ok()?;
         Some(response)
     }
 }

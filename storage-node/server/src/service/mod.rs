@@ -1,13 +1,12 @@
 //! The TiKV gRPC service.
 //!
 //! Unary calls ([`tikv`]) and batched ones ([`batch`]) share one [`RequestHandler`]. It authorizes a
-//! request ([`crate::access`]), admits it ([`admission`]) and passes it to the core's dispatcher. A
-//! cached lease read is served inline; other work goes to the read pool or a Raft worker.
+//! request ([`crate::access`]), takes its bytes from a [budget](request_budget) and passes it to the core's dispatcher. A
+//! cached lease read is served inline. Other reads wait for the [threads](read_pool), and writes for the [window](writes).
 //!
-//! Each request gets at most one response. A full queue or budget returns `ServerIsBusy`. During
+//! Each request gets at most one response. One that has waited too long gets `ServerIsBusy`. During
 //! shutdown, calls may fail with `UNAVAILABLE` and streams may close.
 
-pub mod admission;
 pub mod batch;
 mod client_go;
 pub mod destroy_range;
@@ -17,19 +16,20 @@ pub mod job_queue;
 pub mod pending_call;
 pub mod purge;
 pub mod read_pool;
+pub mod request_budget;
 pub mod response_budget;
 pub mod tikv;
 mod unsupported;
+pub mod writes;
 
 use crate::access::{Access, Client, Terms};
 use crate::clock;
 use crate::metrics::Metrics;
 use crate::router::Router;
 use crate::service::read_pool::{ReadJob, ReadPool, ThreadHost};
-use admission::Admission;
 use bytes::Bytes;
-use flow_control::FlowControl;
-use pending_call::{Call, Deliver, PendingCall};
+use pending_call::{Arrival, Call, Deliver, PendingCall};
+use request_budget::RequestBudget;
 use response_budget::{Charge, ResponseBudget};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,15 +37,21 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
+use writes::Writes;
 use yadkv_engine::Engine;
-use yadkv_fair::Held;
+use yadkv_fair::{Held, Resource};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::overload;
 use yadkv_proto::time::Now;
+use yadkv_storage_core::admission::WriteLoad;
 use yadkv_storage_core::dispatch::{Dispatcher, Next, PendingLookup};
 use yadkv_storage_core::raftstore::read::{Source, in_one_go};
 use yadkv_storage_core::request::region_error;
 use yadkv_storage_core::request::responder::Reply;
-use yadkv_storage_core::request::stage::Stage;
+use yadkv_storage_core::request::urgency::Urgency;
+
+/// The time between two searches for requests that have waited too long.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state that service tasks share, with the shares of one connection or of the store itself. Cheap to clone.
 #[derive(Clone)]
@@ -59,8 +65,8 @@ pub struct RequestHandler {
     pub lookups: mpsc::Sender<Box<PendingLookup>>,
     pub metrics: Metrics,
     pub access: Arc<Access>,
-    pub admission: Arc<Admission>,
-    pub flow_control: FlowControl,
+    pub request_budget: Arc<RequestBudget>,
+    pub writes: Writes,
     pub response_budget: ResponseBudget,
     /// Ends the streams when the node stops.
     pub stop: CancellationToken,
@@ -71,13 +77,15 @@ pub struct IncomingRequest<D> {
     request: StoreRequest,
     deliver: D,
     at: Now,
+    urgency: Urgency,
     terms: Terms,
 }
 
 impl<D: Deliver> IncomingRequest<D> {
-    /// `at` may be the arrival time of the request's frame.
-    pub fn new(request: StoreRequest, deliver: D, at: Now) -> Self {
+    /// `at` is the arrival of the request or its frame, and `call_timeout` the `grpc-timeout` of a unary call.
+    pub fn new(request: StoreRequest, deliver: D, at: Now, call_timeout: Option<Duration>) -> Self {
         Self {
+            urgency: Urgency::of(&request, call_timeout, at.moment),
             request,
             deliver,
             at,
@@ -90,7 +98,7 @@ impl RequestHandler {
     /// Returns the handler of a connection.
     pub fn open(&self, client: &yadkv_fair::Client) -> Self {
         Self {
-            admission: Arc::new(self.admission.open(client)),
+            request_budget: Arc::new(self.request_budget.open(client)),
             response_budget: self.response_budget.open(client),
             ..self.clone()
         }
@@ -119,9 +127,7 @@ impl RequestHandler {
                         at: clock::now(),
                         ..incoming
                     }) {
-                        handler
-                            .admit_until(late, time::Instant::now() + admission::WAIT_MAX)
-                            .await;
+                        handler.wait_for_memory(late).await;
                     }
                 });
                 None
@@ -135,7 +141,7 @@ impl RequestHandler {
         }
     }
 
-    /// Submits a request, or returns it if it must wait for admission. Rejects it if its connection has no room
+    /// Submits a request, or returns it if it must wait for memory. Rejects it if its connection has no room
     /// for a response.
     pub fn try_admit<D: Deliver>(
         &self,
@@ -147,49 +153,92 @@ impl RequestHandler {
                 .reject(&request, reply, response_budget::exhausted());
             return None;
         }
-        let Some(admitted) = self.admission.try_admit(&incoming.request) else {
+        let Some(memory) = self.request_budget.try_take(&incoming.request) else {
             return Some(incoming);
         };
         let now = incoming.at;
-        self.submit(incoming, admitted, now);
+        self.submit(incoming, memory, now);
         None
     }
 
-    /// Submits a request once it is admitted, or rejects it at the deadline.
-    pub async fn admit_until<D: Deliver>(
-        &self,
-        incoming: IncomingRequest<D>,
-        deadline: time::Instant,
-    ) {
-        match self.admission.admit(&incoming.request, deadline).await {
-            Some(admitted) => self.submit(incoming, admitted, clock::now()),
+    /// Submits a request once there is memory for it, or rejects it when its patience ends.
+    pub async fn wait_for_memory<D: Deliver>(&self, incoming: IncomingRequest<D>) {
+        // The stream is not read meanwhile, so this wait would also hold up the new calls behind a backlog.
+        let refuse_at = if incoming.urgency.is_backlog {
+            incoming.at.moment
+        } else {
+            incoming.urgency.refuse_at(incoming.at.moment)
+        };
+        // The limit keeps the sum in range for a request that is never refused.
+        let wait = refuse_at
+            .since(clock::moment())
+            .min(Duration::from_hours(1));
+        let deadline = time::Instant::now() + wait;
+        match self.request_budget.take(&incoming.request, deadline).await {
+            Some(memory) => self.submit(incoming, memory, clock::now()),
             None => {
                 let (request, reply) = self.with_reply(incoming, None);
-                let reason = "too many request bytes are in flight";
-                self.dispatcher
-                    .reject(&request, reply, region_error::busy(reason));
+                let error = overload::error("too many request bytes are in flight");
+                self.dispatcher.reject(&request, reply, error);
             }
         }
     }
 
-    fn submit<D: Deliver>(&self, incoming: IncomingRequest<D>, admitted: Held, now: Now) {
-        let (request, reply) = self.with_reply(incoming, Some(admitted));
-        match self.flow_control.delay(&request, now.moment) {
-            Some(Duration::ZERO) => self.dispatch(request, reply, now),
-            // The admission permit bounds these tasks, and the stream's other requests continue.
-            Some(delay) => {
-                let handler = self.clone();
-                tokio::spawn(async move {
-                    reply.enter(Stage::Disk, Some(now.moment));
-                    time::sleep(delay).await;
-                    reply.enter(Stage::Queue, None);
-                    handler.dispatch(request, reply, clock::now());
-                });
+    fn submit<D: Deliver>(&self, incoming: IncomingRequest<D>, memory: Held, now: Now) {
+        let load = WriteLoad::of(&incoming.request, memory.bytes());
+        let (urgency, arrived) = (incoming.urgency, incoming.at.moment);
+        let (request, call) = self.with_reply(incoming, Some(memory));
+        let Some(load) = load else {
+            return self.dispatch(request, call, now);
+        };
+        let client = self.response_budget.client().id();
+        if let Some(permit) = self.writes.try_admit(client, load, now.moment) {
+            call.hold(permit);
+            return self.dispatch(request, call, now);
+        }
+        let claim = urgency.claim(client, load.cost, arrived);
+        self.writes.push(claim, load, Box::new((request, call)));
+        // Each arrival starts one write, so that all network threads share that work.
+        self.start_waiting_write();
+    }
+
+    /// Refuses the overdue writes, and returns whether it has started one.
+    fn start_waiting_write(&self) -> bool {
+        let now = clock::now();
+        let decided = self.writes.decide(now.moment);
+        for (request, reply) in decided.refused {
+            if let Some(client) = reply.client() {
+                client.note_held_back(Resource::Requests);
             }
-            None => {
-                let reason = "writes are throttled because compaction is behind";
-                self.dispatcher
-                    .reject(&request, reply, region_error::busy(reason));
+            let reason = if self.writes.rate() > 0 {
+                "writes are throttled because compaction is behind"
+            } else {
+                "the write has waited too long for its turn"
+            };
+            self.dispatcher
+                .reject(&request, reply, overload::error(reason));
+        }
+        let Some((request, reply)) = decided.admitted else {
+            return false;
+        };
+        self.dispatch(request, reply, now);
+        true
+    }
+
+    /// Starts waiting writes when there is room, and refuses the requests that have waited too long. It never returns.
+    pub async fn run_admission(self) {
+        let mut expiry = time::interval(EXPIRY_INTERVAL);
+        expiry.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                () = self.writes.released() => {}
+                _ = expiry.tick() => {
+                    self.writes.expire(clock::moment());
+                    self.reads.expire();
+                }
+            }
+            while self.start_waiting_write() {
+                tokio::task::coop::consume_budget().await;
             }
         }
     }
@@ -225,16 +274,23 @@ impl RequestHandler {
     fn with_reply<D: Deliver>(
         &self,
         incoming: IncomingRequest<D>,
-        admitted: Option<Held>,
-    ) -> (StoreRequest, Reply) {
+        memory: Option<Held>,
+    ) -> (StoreRequest, Box<PendingCall<D>>) {
         let IncomingRequest {
             mut request,
             deliver,
             at,
+            urgency,
             terms,
         } = incoming;
-        let waiting = PendingCall::new(&mut request, deliver, (admitted, terms), self, at.moment);
-        (request, Box::new(waiting))
+        let arrival = Arrival {
+            at: at.moment,
+            urgency,
+            terms,
+            memory,
+        };
+        let call = PendingCall::new(&mut request, deliver, arrival, self);
+        (request, Box::new(call))
     }
 
     /// Runs a request of a client or else of the store itself, and returns its response with its budget charge.
@@ -242,17 +298,16 @@ impl RequestHandler {
         &'a self,
         client: Option<&Client<'_>>,
         request: StoreRequest,
+        call_timeout: Option<Duration>,
     ) -> impl Future<Output = Result<(StoreResponse, Charge), Status>> + use<'a> {
         let (sender, receiver) = oneshot::channel();
-        let incoming = IncomingRequest::new(request, Call(sender), clock::now());
+        let incoming = IncomingRequest::new(request, Call(sender), clock::now(), call_timeout);
         let late = match client {
             Some(client) => self.accept(client, incoming),
             None => self.try_admit(incoming),
         };
         // Boxed, so that the slow path does not enlarge every call's future.
-        let late = late.map(|incoming| {
-            Box::pin(self.admit_until(incoming, time::Instant::now() + admission::WAIT_MAX))
-        });
+        let late = late.map(|incoming| Box::pin(self.wait_for_memory(incoming)));
         async move {
             if let Some(late) = late {
                 late.await;
@@ -267,7 +322,7 @@ impl RequestHandler {
     where
         T: TryFrom<StoreResponse, Error = StoreResponse>,
     {
-        let (response, _) = self.execute(None, request).await?;
+        let (response, _) = self.execute(None, request, None).await?;
         T::try_from(response)
             .map_err(|other| Status::internal(format!("unexpected response {}", other.name())))
     }

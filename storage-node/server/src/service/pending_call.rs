@@ -1,16 +1,17 @@
 //! The server's implementation of the core's [`Caller`].
 //!
-//! On a response, it releases the admission permit, charges the response budget, records the
+//! On a response, it releases the request's memory and permit, charges the response budget, records the
 //! metrics and delivers the result. It withholds what a tenant may not see.
 
 use super::RequestHandler;
 use super::response_budget::{Charge, LargePermit, ResponseBudget};
+use super::writes::{WaitingWrite, WritePermit};
 use crate::access::Terms;
 use crate::clock;
 use crate::metrics::requests::{RequestMetrics, is_data_call};
 use crate::samples::Finished;
 use bytes::Bytes;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
 use yadkv_access::store::{FirstKey, first_key};
@@ -20,11 +21,13 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::region_error;
 use yadkv_proto::time::Moment;
+use yadkv_storage_core::admission;
 use yadkv_storage_core::config::RESPONSE_BYTES_MAX;
 use yadkv_storage_core::request;
-use yadkv_storage_core::request::responder::{Caller, GrowthLimit, Kind, ReserveError};
+use yadkv_storage_core::request::responder::{Caller, GrowthLimit, Kind, Reply, ReserveError};
 use yadkv_storage_core::request::stage::{Stage, StageTimes};
 use yadkv_storage_core::request::tenant;
+use yadkv_storage_core::request::urgency::Urgency;
 use yadkv_storage_node_pd::foreign_locks::Blocked;
 
 /// Delivers a response to its call or stream.
@@ -51,10 +54,20 @@ impl Deliver for Call {
     }
 }
 
+/// What a request has been given on its way into the store.
+pub(super) struct Arrival {
+    pub(super) at: Moment,
+    pub(super) urgency: Urgency,
+    pub(super) terms: Terms,
+    pub(super) memory: Option<Held>,
+}
+
 /// A request in flight.
 pub(super) struct PendingCall<D> {
     deliver: D,
-    admitted: Option<Held>,
+    memory: Option<Held>,
+    permit: Cell<Option<WritePermit>>,
+    urgency: Urgency,
     terms: Terms,
     budget: ResponseBudget,
     large: OnceLock<LargePermit>,
@@ -72,15 +85,22 @@ impl<D: Deliver> PendingCall<D> {
     pub(super) fn new(
         request: &mut StoreRequest,
         deliver: D,
-        (admitted, terms): (Option<Held>, Terms),
+        arrival: Arrival,
         handler: &RequestHandler,
-        at: Moment,
     ) -> Self {
+        let Arrival {
+            at,
+            urgency,
+            terms,
+            memory,
+        } = arrival;
         let key = first_key(request);
         let described = request::describe(request);
         Self {
             deliver,
-            admitted,
+            memory,
+            permit: Cell::new(None),
+            urgency,
             times: RefCell::new(StageTimes::new(at, terms.delay)),
             terms,
             key,
@@ -92,6 +112,10 @@ impl<D: Deliver> PendingCall<D> {
             metrics: handler.metrics.requests.clone(),
             at,
         }
+    }
+
+    pub(super) fn hold(&self, permit: WritePermit) {
+        self.permit.set(Some(permit));
     }
 
     fn record(&self, response: &StoreResponse) {
@@ -116,9 +140,22 @@ impl<D: Deliver> PendingCall<D> {
     }
 }
 
+impl<D: Deliver> WaitingWrite for (StoreRequest, Box<PendingCall<D>>) {
+    fn leave(self: Box<Self>, permit: Option<WritePermit>) -> (StoreRequest, Reply) {
+        let (request, call) = *self;
+        call.permit.set(permit);
+        (request, call)
+    }
+}
+
 impl<D: Deliver> Caller for PendingCall<D> {
     fn respond(mut self: Box<Self>, mut response: StoreResponse) {
-        self.admitted = None;
+        self.memory = None;
+        if let Some(permit) = self.permit.take()
+            && response.region_error().is_none()
+        {
+            permit.finish();
+        }
         if let (Some(restriction), Some((kind, region))) = (&self.terms.restriction, self.routed) {
             let rights = &restriction.tenant.rights;
             if let Some(request) = self.terms.repeat.take()
@@ -162,10 +199,17 @@ impl<D: Deliver> Caller for PendingCall<D> {
     }
 
     fn is_waiting(&self) -> bool {
-        self.deliver.is_awaited()
+        self.deliver.is_awaited() && clock::moment() < self.urgency.deadline
+    }
+
+    fn urgency(&self) -> Urgency {
+        self.urgency
     }
 
     fn enter(&self, stage: Stage, at: Option<Moment>) {
+        if admission::releases_permit(stage) {
+            self.permit.set(None);
+        }
         self.times
             .borrow_mut()
             .enter(stage, at.unwrap_or_else(clock::moment));

@@ -130,7 +130,8 @@ async fn purge(handler: &RequestHandler, deleted: &RangeSet, txn: bool) {
         );
         if let Some(request) = delete(&range, context, txn) {
             // The next pass finds whatever is left.
-            let _ = tokio::time::timeout(DELETE_TIMEOUT, handler.execute(None, request)).await;
+            let _ =
+                tokio::time::timeout(DELETE_TIMEOUT, handler.execute(None, request, None)).await;
         }
     }
 }

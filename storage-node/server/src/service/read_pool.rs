@@ -14,13 +14,14 @@ use yadkv_engine::Engine;
 use yadkv_engine::pauses::HandOver;
 use yadkv_fair::{Client, ClientId, Resource};
 use yadkv_proto::id::RegionId;
+use yadkv_proto::overload;
 use yadkv_proto::time::Moment;
 use yadkv_storage_core::dispatch::{Dispatcher, Next};
 use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::raftstore::read::{ConfirmedRead, LeaseRead, ReadHost, Source, in_one_go};
 use yadkv_storage_core::raftstore::task::ReadTask;
-use yadkv_storage_core::request::region_error;
 use yadkv_storage_core::request::stage::Stage;
+use yadkv_storage_core::request::urgency::Urgency;
 use yadkv_storage_core::txn::scheduler::group::Group;
 use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler, TxnCommand, Work};
 
@@ -64,8 +65,19 @@ impl ReadJob {
         }
     }
 
-    fn reject_busy(self) {
-        let busy = || region_error::busy("the read queue is full");
+    fn urgency(&self) -> Urgency {
+        match self {
+            Self::Lease(_, task) => task.responder.urgency(),
+            Self::Confirmed(read) => read.responder.urgency(),
+            Self::Scheduled(work) => work.urgency(),
+        }
+    }
+
+    fn refuse(self) {
+        if let Some(client) = self.client() {
+            client.note_held_back(Resource::Requests);
+        }
+        let busy = || overload::error("the read has waited too long for a thread");
         match self {
             Self::Lease(_, task) => task.responder.reject(busy()),
             Self::Confirmed(read) => read.responder.reject(busy()),
@@ -94,17 +106,19 @@ impl ReadPool {
     pub fn submit(&self, job: ReadJob) {
         job.enter(Stage::Queue);
         let client = job.client().map_or(ClientId::default(), Client::id);
-        let pushed = if job.is_scan() {
-            let cost = job.client().map_or(0, Client::last_cost);
-            self.scans.push(client, cost, job)
+        let (queue, cost) = if job.is_scan() {
+            (&self.scans, job.client().map_or(0, Client::last_cost))
         } else {
-            self.points.push(client, 1, job)
+            (&self.points, 1)
         };
-        if let Err(job) = pushed {
-            if let Some(client) = job.client() {
-                client.note_held_back(Resource::Requests);
-            }
-            job.reject_busy();
+        let claim = job.urgency().claim(client, cost, clock::moment());
+        queue.push(claim, job).into_iter().for_each(ReadJob::refuse);
+    }
+
+    /// Refuses the jobs that have waited too long.
+    pub fn expire(&self) {
+        for queue in [&self.points, &self.scans] {
+            queue.expire().into_iter().for_each(ReadJob::refuse);
         }
     }
 
@@ -177,6 +191,17 @@ impl ReadHost for ThreadHost<'_> {
     }
 }
 
+/// Waits for a thread's next job, and refuses the overdue ones before it.
+fn next_job(queue: &JobQueue<ReadJob>, thread: usize) -> Option<ReadJob> {
+    loop {
+        let turn = queue.pop(thread)?;
+        turn.refused.into_iter().for_each(ReadJob::refuse);
+        if turn.job.is_some() {
+            return turn.job;
+        }
+    }
+}
+
 #[derive(Clone)]
 pub struct ReadThread {
     pub pool: ReadPool,
@@ -189,7 +214,7 @@ pub struct ReadThread {
 impl ReadThread {
     /// Runs until the queue is closed. `number` identifies the thread among those of the queue.
     pub fn run_points(&self, number: usize) {
-        while let Some(job) = self.pool.points.pop(number) {
+        while let Some(job) = next_job(&self.pool.points, number) {
             self.run(job);
         }
     }
@@ -200,7 +225,7 @@ impl ReadThread {
         if let Err(error) = rustix::process::nice(SCAN_NICENESS) {
             tracing::warn!(%error, "a scan thread keeps its priority, so scans may slow other requests");
         }
-        while let Some(job) = self.pool.scans.pop(number) {
+        while let Some(job) = next_job(&self.pool.scans, number) {
             // Scans differ a thousandfold in their cost, which no request shows.
             let client = job.client().cloned();
             let began = clock::moment();

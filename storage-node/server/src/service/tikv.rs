@@ -13,6 +13,7 @@ use crate::grpc::{self, Call};
 use crate::recovery::RecoveryService;
 use bytes::Bytes;
 use prost::Message;
+use std::time::Duration;
 use tonic::Status;
 use tonic::service::Routes;
 use yadkv_access_server::Principal;
@@ -40,7 +41,9 @@ pub struct Service {
 impl grpc::Service for Service {
     fn accept(&self, mut call: Call) -> Option<impl Future<Output = ()> + Send> {
         if let Some(method) = Unary::at(call.path()) {
-            return Some(call.unary(&self.gate, move |message| self.serve_unary(method, message)));
+            let timeout = call.timeout();
+            let serve = move |message| self.serve_unary(method, message, timeout);
+            return Some(call.unary(&self.gate, serve));
         }
         if call.path() == BATCH_COMMANDS {
             let (messages, sending) = call.stream(&self.gate)?;
@@ -59,7 +62,12 @@ impl grpc::Service for Service {
 }
 
 impl Service {
-    async fn serve_unary(&self, method: Unary, message: Bytes) -> Result<Bytes, Status> {
+    async fn serve_unary(
+        &self,
+        method: Unary,
+        message: Bytes,
+        timeout: Option<Duration>,
+    ) -> Result<Bytes, Status> {
         let decode = match method {
             Unary::Served(decode) => decode,
             Unary::Recover => return Box::pin(self.recovery.serve(&self.principal, message)).await,
@@ -93,7 +101,7 @@ impl Service {
                 let caller = self.handler.access.client(&self.principal);
                 (
                     FromClientGo::of(&request),
-                    self.handler.execute(Some(&caller), request),
+                    self.handler.execute(Some(&caller), request, timeout),
                 )
             }
         };
@@ -159,7 +167,7 @@ impl Service {
         let split = async {
             let client = FromClientGo::of(&request);
             let caller = access.client(&self.principal);
-            client.adapt(self.handler.execute(Some(&caller), request).await?.0)
+            client.adapt(self.handler.execute(Some(&caller), request, None).await?.0)
         };
         let describe = |result: &Result<StoreResponse, Status>| match result {
             Ok(StoreResponse::SplitRegion(split)) if !split.regions.is_empty() => "ok".into(),

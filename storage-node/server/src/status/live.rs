@@ -13,14 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::raftstore::inspect::Inspection;
 use yadkv_storage_core::raftstore::message::{Input, StoreInput};
 
 /// The time before a 503. It exceeds any round on a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The retry delay for a full inbox.
-const RETRY: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
 struct Probe {
@@ -52,6 +51,7 @@ impl Probe {
     async fn ping_workers(&self) {
         // The semaphore is never closed, and an error would only let probes overlap.
         let _permit = self.permit.acquire().await;
+        let mut backoff = Backoff::BRIEF;
         loop {
             let mut responses = Vec::new();
             self.state.router.offer(|| {
@@ -68,7 +68,7 @@ impl Probe {
             if try_join_all(responses).await.is_ok() {
                 return;
             }
-            sleep(RETRY).await;
+            sleep(backoff.delay(fastrand::u64(..))).await;
         }
     }
 }

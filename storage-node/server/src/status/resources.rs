@@ -92,7 +92,7 @@ impl Gauges {
             )?,
             queues: gauges(
                 "queue_length",
-                "Length of the Raft workers' inboxes and of the read pool's queues.",
+                "Length of the Raft workers' inboxes, and the reads, scans and writes that wait for admission.",
                 "Which thread pool is saturated?",
                 "queue",
             )?,
@@ -211,11 +211,12 @@ impl Gauges {
         };
         show("worker", sources.router.waiting());
         show("read", sources.handler.reads.points.waiting());
+        show("write", sources.handler.writes.waiting());
         show("scan", sources.handler.reads.scans.waiting());
         let refuses = sources.handler.dispatcher.log_full.load(Ordering::Relaxed);
         self.writes_rejected.set(refuses.into());
         self.write_limit
-            .set(gauge_value(sources.handler.flow_control.rate()));
+            .set(gauge_value(sources.handler.writes.rate()));
     }
 
     /// Anyone may read the metrics, so they name no key.
@@ -260,7 +261,11 @@ impl Gauges {
                 sources.log.cached_bytes(),
                 config.entry_bytes(),
             ),
-            ("requests", handler.admission.held(), config.request_bytes()),
+            (
+                "requests",
+                handler.request_budget.held(),
+                config.request_bytes(),
+            ),
             (
                 "answers",
                 handler.response_budget.held(),

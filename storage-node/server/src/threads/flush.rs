@@ -6,6 +6,7 @@
 
 use super::Failure;
 use crate::config::Config;
+use crate::disk;
 use crate::metrics::Metrics;
 use crate::router::Router;
 use parking_lot::Mutex;
@@ -80,13 +81,20 @@ impl FlushThread {
     }
 
     fn must_flush(&self, waiting: &Requests, logged_bytes: u64) -> bool {
+        if waiting.is_empty() {
+            return false;
+        }
+        let config = self.settings.borrow().clone();
+        // A file system that cannot be queried counts as full.
+        let free = fs4::available_space(&config.store.data_dir).unwrap_or(0);
+        // A flush that fills the disk would stop the node.
+        if free < self.rocks.statistics().memory_bytes {
+            return false;
+        }
         let log = self.log.recent_statistics();
-        let config = self.settings.borrow();
-        let is_large =
-            config.must_compact_logs(&log) || logged_bytes > config.data_memtable_bytes() as u64;
-        waiting
-            .values()
-            .any(|request| is_large || request.is_urgent)
+        let is_large = disk::must_compact_logs(&config, &log, free)
+            || logged_bytes > config.data_memtable_bytes() as u64;
+        is_large || waiting.values().any(|request| request.is_urgent)
     }
 
     /// Removes the requests that are fulfilled or whose replica is gone. Returns whether it has

@@ -48,6 +48,10 @@ pub struct Scheduler {
     pub steady: bool,
     /// Makes scans pause for as long as several writes take, including those that ReadIndex has confirmed.
     pub slow_scans: bool,
+    /// Gives the stores a capacity. Without one, any number of requests run side by side.
+    pub capacity: Option<Capacity>,
+    /// The number of requests that stores have served although their callers had gone.
+    pub served_in_vain: u64,
     /// The time until which each machine's apply thread is stalled.
     pub stalled_apply: BTreeMap<Machine, u64>,
     /// The time until which each machine delays evaluated commands.
@@ -93,6 +97,15 @@ pub struct Scheduler {
     pub probes: Probes,
 }
 
+/// What a store can do at once.
+#[derive(Clone, Copy, Debug)]
+pub struct Capacity {
+    pub scan_threads: usize,
+    /// The time for which a scan occupies its thread.
+    pub scan_time: Duration,
+    pub applied_bytes_per_second: u64,
+}
+
 /// A shared handle to the scheduler.
 pub type Shared = Arc<Mutex<Scheduler>>;
 
@@ -112,6 +125,8 @@ impl Scheduler {
             slow_data: BTreeSet::new(),
             steady: false,
             slow_scans: false,
+            capacity: None,
+            served_in_vain: 0,
             stalled_apply: BTreeMap::new(),
             delayed_commands: BTreeMap::new(),
             evaluating_until: BTreeMap::new(),

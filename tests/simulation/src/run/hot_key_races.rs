@@ -35,10 +35,22 @@ impl Delayed {
         is_first
     }
 
-    /// Sends the request, and returns whether the store has accepted it.
-    async fn deliver(&self) -> Result<bool, Box<dyn std::error::Error + Send + Sync>> {
-        let call = self.0.lock().clone().ok_or("no prewrite was delayed")?;
-        match call.send().await? {
+    /// Sends the request to the leader, and returns whether the store has accepted it.
+    async fn deliver(
+        &self,
+        task: &ClientTask,
+    ) -> Result<bool, Box<dyn std::error::Error + Send + Sync>> {
+        let mut call = self.0.lock().clone().ok_or("no prewrite was delayed")?;
+        let mut response = call.clone().send().await?;
+        // PD may have moved the leader meanwhile, and a follower's refusal would prove nothing.
+        let moved = response
+            .region_error()
+            .and_then(|error| error.not_leader.as_ref()?.leader);
+        if let Some(leader) = moved {
+            call.redirect(task, leader);
+            response = call.send().await?;
+        }
+        match response {
             StoreResponse::KvPrewrite(response) if response.region_error.is_none() => {
                 Ok(response.errors.is_empty())
             }
@@ -113,7 +125,7 @@ pub fn lost_prewrite(seed: u64) -> Result<(), String> {
         drop(holder);
         client.wait_for_background(WAIT).await?;
         others.wait_for_background(WAIT).await?;
-        if delayed.deliver().await? {
+        if delayed.deliver(&task).await? {
             return Err("a delayed prewrite locks a key of a transaction that has failed".into());
         }
         Ok(())
@@ -207,7 +219,7 @@ pub fn blind_write_conflicts(seed: u64) -> Result<(), String> {
         if !matches!(ended, Err(TransactionError::Conflict { .. })) {
             return Err(format!("the loser gets {ended:?}").into());
         }
-        if delayed.deliver().await? {
+        if delayed.deliver(&task).await? {
             return Err("a blind write commits after it has reported a conflict".into());
         }
         Ok(())
@@ -239,7 +251,7 @@ pub fn blind_write_is_undetermined(seed: u64) -> Result<(), String> {
             return Err(format!("the lost write gets {ended:?}").into());
         }
         put(&others, "b", "later").await?;
-        if delayed.deliver().await? {
+        if delayed.deliver(&task).await? {
             return Err(
                 "an undetermined write overwrites one that began after it had returned".into(),
             );

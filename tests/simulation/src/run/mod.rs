@@ -17,6 +17,7 @@ pub mod hot_key_races;
 pub mod hot_keys;
 pub mod late_commit;
 pub mod outcomes;
+pub mod overload;
 pub mod races;
 pub mod serializable;
 pub mod service;

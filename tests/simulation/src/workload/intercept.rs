@@ -2,6 +2,7 @@
 //! rewrite its response. Scripts use them for races that random faults rarely produce.
 
 use super::ClientTask;
+use crate::machine::Machine;
 use crate::sdk_runtime::SimulatedRuntime;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -11,6 +12,7 @@ use yadkv_client::runtime::{CallError, Runtime};
 use yadkv_client::wrapper::Wrapper;
 use yadkv_client::{Client, Options, TransactionClient};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::metapb::Peer;
 
 pub(crate) type Answer = Result<StoreResponse, CallError>;
 type Hook = Arc<dyn Fn(StoreCall) -> BoxFuture<'static, Answer> + Send + Sync>;
@@ -30,6 +32,15 @@ impl StoreCall {
             .runtime
             .store(&self.address, self.request, self.timeout);
         sent.await
+    }
+
+    /// Addresses the request to another peer of its region.
+    pub(crate) fn redirect(&mut self, task: &ClientTask, peer: Peer) {
+        let machine = Machine::Store(task.scheduler.lock().stores[&peer.store_id]);
+        self.address = machine.address();
+        if let Some(context) = self.request.context_mut() {
+            context.peer = Some(peer);
+        }
     }
 
     /// Fails the call at once, as a broken connection does. The request still reaches the store, after `delay`.

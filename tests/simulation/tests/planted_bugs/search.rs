@@ -12,8 +12,8 @@ use yadkv_client::Isolation::Serializable;
 use yadkv_simulation::planted::{Planted, set};
 use yadkv_simulation::run::serializable::{self, Workload};
 use yadkv_simulation::run::{
-    caches, copies, hot_key_races, hot_keys, late_commit, outcomes, races, run_untraced, service,
-    slow_scans, transaction_model, watches,
+    caches, copies, hot_key_races, hot_keys, late_commit, outcomes, overload, races, run_untraced,
+    service, slow_scans, transaction_model, watches,
 };
 use yadkv_simulation::{backup, etcd, fleet, recovery, seed, tenants};
 
@@ -48,6 +48,7 @@ pub(crate) const PUSHED_AFTER_VALIDATION: Seeds = Seeds::of(Scenario::PushedAfte
 pub(crate) const PUSHED_WRITER_COMMITS: Seeds = Seeds::of(Scenario::PushedWriterCommits);
 pub(crate) const HOT_KEYS: Seeds = Seeds::of(Scenario::HotKeys);
 pub(crate) const SERVICE: Seeds = Seeds::of(Scenario::Service);
+pub(crate) const OVERLOAD: Seeds = Seeds::of(Scenario::Overload);
 pub(crate) const SLOW_SCANS: Seeds = Seeds::of(Scenario::SlowScans);
 pub(crate) const LOST_PREWRITE: Seeds = Seeds::of(Scenario::LostPrewrite);
 pub(crate) const BLIND_ABOVE_PD: Seeds = Seeds::of(Scenario::BlindAbovePd);
@@ -85,6 +86,7 @@ enum Scenario {
     HotKeys,
     Service,
     SlowScans,
+    Overload,
     LostPrewrite,
     BlindAbovePd,
     BlindConflict,
@@ -123,6 +125,7 @@ impl Scenario {
             Self::PushedWriterCommits => serializable::pushed_writer_commits(seed).err(),
             Self::HotKeys => hot_keys::run(seed).err(),
             Self::Service => service::run(seed).err(),
+            Self::Overload => overload::run(seed).err(),
             Self::SlowScans => slow_scans::run(seed).err(),
             Self::LostPrewrite => hot_key_races::lost_prewrite(seed).err(),
             Self::BlindAbovePd => hot_key_races::blind_write_above_pd(seed).err(),

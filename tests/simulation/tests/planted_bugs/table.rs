@@ -260,6 +260,7 @@ table! {
     status_shared_by_timestamp: 1, TENANTS, ["although"];
     orphan_lock_kept: 0, TENANTS, ["GC does not advance"];
     foreign_region_named: 0, TENANTS, ["apart"];
+    deadline_ignored: 1, OVERLOAD, ["callers who have gone"];
     etcd_batch_unconfirmed: 0, DEPOSED_LEADER, ["not linearizable"];
     etcd_barrier_joined: 6, ETCD, ["not linearizable"];
     etcd_cleans_out_of_order: 0, ETCD, ["differs from the model", "cannot follow", "the log is corrupt"];

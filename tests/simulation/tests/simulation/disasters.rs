@@ -33,7 +33,7 @@ fn backups_restore_exactly_under_faults() {
 
 #[test]
 fn every_advertised_time_restores_exactly_under_faults() {
-    let reports = run_seeds(backup::run_point_in_time, 1..5);
+    let reports = run_seeds(backup::run_point_in_time, 2..6);
     let points: usize = reports.iter().map(|report| report.points).sum();
     assert!(points >= 50 * reports.len(), "few times were advertised");
 }

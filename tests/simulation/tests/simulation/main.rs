@@ -8,6 +8,7 @@ mod disasters;
 mod etcd;
 mod fleet;
 mod hot_keys;
+mod overload;
 mod races;
 mod random;
 mod random_fleets;

@@ -7,7 +7,7 @@ use yadkv_simulation::run::{run, run_untraced};
 
 #[test]
 fn seeds_uphold_all_invariants() {
-    let seeds = seeds::selected(0..50);
+    let seeds = seeds::selected(0..51);
     let count = seeds.end - seeds.start;
     let (mut undecided, mut copies) = (0, 0);
     let (mut merged, mut compared, mut pd_snapshots) = (0, 0, 0);

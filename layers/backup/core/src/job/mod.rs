@@ -30,12 +30,12 @@ use futures::future::BoxFuture;
 use futures::future::{Either, select};
 use std::pin::pin;
 use std::time::Duration;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{Job, JobState, Phase, Piece};
 
 /// The number of consecutive attempts without progress after which a job fails.
 const ATTEMPTS_MAX: u32 = 8;
-const ATTEMPT_BACKOFF: Duration = Duration::from_secs(1);
 /// The interval at which the reason for a wait is copied into the job's record.
 const PROBLEM_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -146,6 +146,7 @@ async fn show_waiting(claim: &Claim, input: &Input) -> Error {
 async fn attempts(claim: &Claim, input: &Input) -> Result<JobState> {
     let progress = |job: Job| (job.phase, job.pieces_done);
     let mut furthest = progress(claim.job());
+    let mut backoff = Backoff::LONG;
     let mut failures = 1;
     loop {
         let error = match attempt(claim, input).await {
@@ -164,7 +165,8 @@ async fn attempts(claim: &Claim, input: &Input) -> Result<JobState> {
             return Err(error);
         }
         tracing::warn!(job = claim.job().id, %error, "retrying the job");
-        claim.client.runtime().sleep(ATTEMPT_BACKOFF).await;
+        let runtime = claim.client.runtime();
+        runtime.sleep(backoff.delay(runtime.random())).await;
     }
 }
 

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use yadkv_client::runtime::Runtime;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::time::Moment;
 
-/// The backoff doubles from the first of these to the second.
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-const BACKOFF_MAX: Duration = Duration::from_secs(15);
+/// A server that throttles needs longer delays than one of the cluster.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(15));
 
 /// The retries of all requests and tasks of one job.
 pub struct Retries {
@@ -71,6 +71,7 @@ impl Retries {
             retries: self,
             attempts_min,
             failures: 0,
+            backoff: BACKOFF,
             failing_since: None,
         }
     }
@@ -81,6 +82,7 @@ pub(crate) struct Retry<'a> {
     retries: &'a Retries,
     attempts_min: u32,
     failures: u32,
+    backoff: Backoff,
     failing_since: Option<Moment>,
 }
 
@@ -103,9 +105,7 @@ impl Retry<'_> {
         if self.failures >= self.attempts_min && waited >= retry_time {
             return Err(error);
         }
-        let longest = BACKOFF_MAX.min(BACKOFF_MIN * (1 << self.failures.min(8)) / 2);
-        // Without jitter, all tasks would return to a throttling server at the same moment.
-        let backoff = longest / 2 + longest / 2000 * (runtime.random() % 1000) as u32;
+        let backoff = self.backoff.delay(runtime.random());
         tracing::warn!(%error, failures = self.failures, ?backoff, "retrying a request to the backup destination");
         runtime.sleep(backoff).await;
         Ok(())

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::backuppb::task_request::Task;
 use yadkv_proto::backuppb::{TaskRequest, TaskResponse};
 use yadkv_proto::metapb::{Store, StoreState};
@@ -19,8 +20,6 @@ const TASK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const ATTEMPTS_MAX: u32 = 6;
 /// The number of attempts while the destination fails, however short the retry time is.
 const STORAGE_ATTEMPTS_MIN: u32 = 3;
-/// The backoff grows by this much with each attempt.
-const BACKOFF: Duration = Duration::from_millis(200);
 
 pub struct TaskDispatcher {
     /// The coordinator's own access to the cluster, and to a repository that fails at once.
@@ -99,6 +98,7 @@ impl TaskDispatcher {
             .iter()
             .position(|store| store.id == preferred_store);
         let mut position = first.unwrap_or_else(|| runtime.random() as u16 as usize);
+        let mut backoff = Backoff::LONG;
         let mut attempts = 1;
         let mut retry = self.retries.begin(STORAGE_ATTEMPTS_MIN);
         loop {
@@ -110,7 +110,7 @@ impl TaskDispatcher {
                 Err(Error::Unavailable(reason)) if attempts < ATTEMPTS_MAX => {
                     tracing::info!(reason, attempts, "retrying a task on the next store");
                     position += 1;
-                    runtime.sleep(BACKOFF * attempts).await;
+                    runtime.sleep(backoff.delay(runtime.random())).await;
                     attempts += 1;
                 }
                 // The task stays on its store. Another one would hide a destination that is broken on this one.

@@ -1,27 +1,28 @@
 //! Limits the bytes per second that the tasks of one process read or write.
 
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use yadkv_client::runtime::Runtime;
+use yadkv_fair::TokenBucket;
 use yadkv_proto::time::Moment;
 
 /// The most that one reservation can delay later ones. A size from a corrupt index could otherwise
 /// block all tasks indefinitely.
 const BYTES_MAX: u64 = 128 << 20;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct RateLimit {
     /// Bytes per second, or 0 without a limit.
     rate: AtomicU64,
-    /// The time up to which earlier work has used the rate.
-    next: AtomicU64,
+    bytes: Mutex<TokenBucket>,
 }
 
 impl RateLimit {
     pub fn new(rate: u64) -> Self {
         Self {
             rate: rate.into(),
-            ..Self::default()
+            bytes: Mutex::new(TokenBucket::full(rate as f64, 0.0)),
         }
     }
 
@@ -42,12 +43,9 @@ impl RateLimit {
         if rate == 0 {
             return Duration::ZERO;
         }
-        let cost = Duration::from_secs_f64(bytes.min(BYTES_MAX) as f64 / rate as f64);
-        let charge = |next| Some(Moment(next).max(now).after(cost).0);
-        let (Ok(next) | Err(next)) =
-            self.next
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge);
-        Moment(next).since(now)
+        let mut bucket = self.bytes.lock();
+        bucket.set_rate(rate as f64, 0.0, now);
+        bucket.reserve(bytes.min(BYTES_MAX) as f64, now)
     }
 }
 

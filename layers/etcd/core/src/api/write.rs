@@ -121,6 +121,7 @@ impl Front {
         let Requester {
             client,
             reservation,
+            ..
         } = &self.requester;
         let mut loaded = BTreeMap::new();
         loop {

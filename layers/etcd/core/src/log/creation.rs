@@ -20,15 +20,14 @@ use futures::TryStreamExt;
 use std::time::Duration;
 use yadkv_client::runtime::Runtime;
 use yadkv_client::{Transaction, TransactionError};
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::yadkvpb::{
     GetMetadataRequest, GetMetadataResponse, ReportFrontRequest, ReportFrontResponse,
 };
 
 /// The key of the placeholder. It is above [`END`], and its value is empty.
 const PLACEHOLDER: &[u8] = b"\x01the log of etcd fronts is being created";
-/// The time after which a request for the mark is repeated.
-const MARK_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The number of those requests after which the step fails as unavailable.
+/// The number of requests for the mark after which the step fails as unavailable.
 const MARK_ATTEMPTS_MAX: u32 = 200;
 /// The time in which the stores learn of a mark. Each asks PD once a second.
 const MARK_SPREAD: Duration = Duration::from_millis(1500);
@@ -132,13 +131,14 @@ impl Log {
         };
         let admin = self.client.admin();
         let started = runtime.now();
+        let mut backoff = Backoff::BRIEF;
         for _ in 0..MARK_ATTEMPTS_MAX {
             // PD responds before it has committed the mark, and a change of its leader can drop that.
             admin.ask::<ReportFrontResponse>("mark", request).await?;
             if self.is_marked().await? {
                 return Ok(());
             }
-            runtime.sleep(MARK_RETRY_DELAY).await;
+            runtime.sleep(backoff.delay(runtime.random())).await;
         }
         let error = yadkv_client::Error::Unavailable {
             call: "mark",

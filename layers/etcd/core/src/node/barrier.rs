@@ -13,12 +13,9 @@ use crate::state::State;
 use crate::tasks::until;
 use event_listener::Event;
 use parking_lot::{Mutex, RwLock};
-use std::time::Duration;
 use yadkv_client::runtime::Runtime;
 use yadkv_planted::{self as planted, Planted};
-
-/// The pause after a failed read of the head.
-const RETRY_DELAY: Duration = Duration::from_millis(250);
+use yadkv_proto::backoff::Backoff;
 
 /// The number of a barrier.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,6 +86,7 @@ impl Barriers {
         log: &Log,
         state: &RwLock<State>,
     ) -> Fatal {
+        let mut backoff = Backoff::USUAL;
         loop {
             until(&self.asked, || {
                 let progress = self.progress.lock();
@@ -104,11 +102,14 @@ impl Barriers {
                 Ok(head) if head.position <= applied.position && head != applied => {
                     return Fatal::RolledBack;
                 }
-                Ok(head) => self.end(ticket, head.position),
+                Ok(head) => {
+                    backoff.reset();
+                    self.end(ticket, head.position);
+                }
                 Err(LogError::Fatal(fatal)) => return fatal,
                 Err(LogError::Stores(error)) => {
                     tracing::warn!(%error, "cannot read the head of the log: linearizable reads wait");
-                    runtime.sleep(RETRY_DELAY).await;
+                    runtime.sleep(backoff.delay(runtime.random())).await;
                 }
             }
         }

@@ -16,10 +16,8 @@ use crate::proto::frontpb::{Command, Identity, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use yadkv_proto::backoff::Backoff;
 
-/// The pause before a command is sent again, in which the fronts find a new leader.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A front with a longer URL cannot announce itself. Every head lists the members' URLs, and must stay small.
 const URL_BYTES_MAX: usize = 300;
 
@@ -116,6 +114,7 @@ async fn submit(
     let bytes = check(&node.config, &kind)?;
     let kind = Arc::new(kind);
     let mut values: Option<Arc<BTreeMap<_, _>>> = None;
+    let mut backoff = Backoff::BRIEF;
     loop {
         let is_leader = |term| node.state.read().head.key.term == term;
         if only_in.is_some_and(|term| !is_leader(term)) {
@@ -126,7 +125,6 @@ async fn submit(
             identity: identity.clone(),
             values: values.clone(),
         };
-        let client = requester.map(|requester| &requester.client);
         let mut response_bytes = None;
         if let (Some(requester), Kind::Txn(request)) = (requester, &*kind)
             && !node.flags.lock().is_leading
@@ -141,7 +139,14 @@ async fn submit(
         }
         match node
             .queue
-            .submit(work, client, only_in, bytes, response_bytes)
+            .submit(
+                work,
+                requester,
+                only_in,
+                bytes,
+                response_bytes,
+                node.runtime.now(),
+            )
             .await
         {
             Outcome::Committed {
@@ -185,7 +190,12 @@ async fn submit(
             Outcome::NotExecuted | Outcome::Undetermined if only_in.is_some() => {
                 return Ok(not_leader());
             }
-            Outcome::NotExecuted | Outcome::Undetermined => node.runtime.sleep(RETRY_DELAY).await,
+            Outcome::NotExecuted | Outcome::Undetermined => {
+                // The fronts find a new leader meanwhile.
+                node.runtime
+                    .sleep(backoff.delay(node.runtime.random()))
+                    .await;
+            }
         }
     }
 }

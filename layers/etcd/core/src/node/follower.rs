@@ -13,6 +13,7 @@ use crate::tasks::{race, until, within};
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::WhenFull;
+use yadkv_proto::backoff::Backoff;
 
 /// The silence after which a follower tries to take over. An idle leader commits four batches in this time.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
@@ -20,8 +21,6 @@ const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
 const TAKEOVER_JITTER: Duration = Duration::from_millis(500);
 /// The random delay if no other front claims to lead.
 const VACANCY_JITTER: Duration = Duration::from_millis(20);
-/// The pause after a failed takeover.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Follows the log until this front leads, and returns its term. `last_term` is the term in which it has last led.
 pub(super) async fn follow(
@@ -37,6 +36,7 @@ pub(super) async fn follow(
 
 async fn campaign(node: &Node, last_term: Option<Term>) -> Result<Term, Fatal> {
     let mut last_term = last_term;
+    let mut backoff = Backoff::USUAL;
     loop {
         let head = wait_for_silence(node, last_term).await;
         if node.flags.lock().is_resigning {
@@ -66,12 +66,14 @@ async fn campaign(node: &Node, last_term: Option<Term>) -> Result<Term, Fatal> {
             let is_full = matches!(error, AppendError::NoSpace(_));
             // Even the reserve is used up, so the writes that wait would only time out.
             if is_full && node.state.read().head.key == applied {
-                node.queue.refuse(&Error::NoSpace);
+                node.queue.refuse(&Error::NoSpace, node.runtime.now());
             }
             let is_lasting = is_full || matches!(error, AppendError::Refused(_));
             node.report(format!("no front can write the log: {error}"), is_lasting);
         }
-        node.runtime.sleep(RETRY_DELAY).await;
+        node.runtime
+            .sleep(backoff.delay(node.runtime.random()))
+            .await;
         // The last leader may have died between the two phases of a commit. Its locks then hold that batch back from
         // the change feed, and without the batch this front can never take over.
         if node.state.read().head.key == applied

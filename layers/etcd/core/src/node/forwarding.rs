@@ -56,9 +56,10 @@ pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
         let mut commands = Vec::new();
         let mut responders = Vec::new();
         let mut cost = 0;
+        let now = node.runtime.now();
         while commands.len() < CALL_COMMANDS
             && cost < CALL_COST
-            && let Some(queued) = node.queue.pop(lane)
+            && let Some(queued) = node.queue.pop(lane, now)
         {
             match queued.work {
                 Work::Command { kind, identity, .. } if queued.only_in.is_none() => {

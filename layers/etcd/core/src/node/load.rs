@@ -5,18 +5,17 @@ use crate::error::Fatal;
 use crate::index::Index;
 use crate::log::{Log, LogError, Record};
 use crate::state::State;
-use std::time::Duration;
 use yadkv_client::runtime::Runtime;
 use yadkv_client::{Error, TransactionError};
 use yadkv_proto::access::OVER_STORAGE_QUOTA;
-
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+use yadkv_proto::backoff::Backoff;
 
 /// Repeats a step of the start for as long as the cluster is unavailable.
 pub(super) async fn patiently<T, F: Future<Output = Result<T, LogError>>>(
     runtime: &dyn Runtime,
     step: impl Fn() -> F,
 ) -> Result<T, Fatal> {
+    let mut backoff = Backoff::LONG;
     loop {
         match step().await {
             Ok(done) => return Ok(done),
@@ -29,7 +28,7 @@ pub(super) async fn patiently<T, F: Future<Output = Result<T, LogError>>>(
             }
             Err(LogError::Stores(error)) => {
                 tracing::warn!(%error, "cannot load the log: trying again");
-                runtime.sleep(RETRY_DELAY).await;
+                runtime.sleep(backoff.delay(runtime.random())).await;
             }
         }
     }

@@ -2,13 +2,18 @@
 //!
 //! The connections have [fair shares](yadkv_fair) of it. Work that keeps something alive, such as the renewal of a lease, has
 //! a [`Lane`] of its own, so that no amount of data delays it by more than one batch.
+//!
+//! A write that has been passed over for half of its timeout is refused, so that those which start can still finish in time.
+//! etcd's clients do not repeat a refused write. Only the time in which the queue is served therefore counts, and a change
+//! of the leader refuses nothing.
 
+use super::requester::Requester;
 use crate::error::{Error, Result};
 use crate::ids::{Position, Revision, Term};
 use crate::index::Entry;
 use crate::kv::Draft;
 use crate::kv::validate;
-use crate::limits::{QUEUED_BYTES_MAX, QUEUED_REQUESTS_MAX};
+use crate::limits::{QUEUED_BYTES_MAX, QUEUED_REQUESTS_MAX, REQUEST_TIMEOUT};
 use crate::proto::frontpb::reply::Body;
 use crate::proto::frontpb::{Identity, Reply, command};
 use bytes::Bytes;
@@ -17,8 +22,11 @@ use futures::channel::oneshot;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use yadkv_client::Timestamp;
 use yadkv_fair::{Client, ClientId, FairQueue, Resource};
+use yadkv_proto::overload::PATIENCE_DIVISOR;
+use yadkv_proto::time::Moment;
 
 /// The cost of a command apart from its bytes.
 const COMMAND_COST: usize = 256;
@@ -26,6 +34,10 @@ const COMMAND_COST: usize = 256;
 const WALK_COST: usize = 16 << 10;
 /// The cost of ranges and a response from which a command is heavy.
 const HEAVY_COST: usize = 256 << 10;
+/// A longer pause in the service of a lane counts as only this long.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// It exceeds [`PAUSE_MAX`], so that a write which only waits for the batch before it is never refused.
+const PATIENCE_MIN: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lane {
@@ -89,6 +101,8 @@ pub(super) struct Queued {
     /// An estimate of its time on the leader, in bytes.
     pub(super) cost: usize,
     client: Option<Client>,
+    /// The [service time](Backlog::service_time) at which it is refused.
+    refuse_at: Duration,
     pub(super) responder: Responder,
 }
 
@@ -145,6 +159,35 @@ struct Backlog {
     bytes: usize,
     /// The number of commands without a client so far.
     anonymous: u64,
+    /// The last time at which the lane was served, and its service time by then.
+    served_at: Moment,
+    served_for: Duration,
+}
+
+impl Backlog {
+    /// Returns the time for which the lane has been served, without its long pauses.
+    fn service_time(&self, now: Moment) -> Duration {
+        self.served_for + now.since(self.served_at).min(PAUSE_MAX)
+    }
+}
+
+fn patience(lane: Lane, requester: Option<&Requester>) -> Duration {
+    // A follower has admitted its clients' writes already, and limits those in flight.
+    let Some(requester) = requester.filter(|_| lane != Lane::Urgent) else {
+        return Duration::MAX;
+    };
+    let timeout = requester.timeout.unwrap_or(Duration::MAX);
+    PATIENCE_MIN.max(timeout.min(REQUEST_TIMEOUT) / PATIENCE_DIVISOR)
+}
+
+impl Queued {
+    fn refuse_as_too_many(self) {
+        if let Some(client) = &self.client {
+            client.note_held_back(Resource::Requests);
+        }
+        self.responder
+            .send(Outcome::Refused(Error::TooManyRequests));
+    }
 }
 
 impl Queue {
@@ -153,11 +196,13 @@ impl Queue {
     pub(super) async fn submit(
         &self,
         work: Work,
-        client: Option<&Client>,
+        requester: Option<&Requester>,
         only_in: Option<Term>,
         bytes: usize,
         response_bytes: Option<usize>,
+        now: Moment,
     ) -> Outcome {
+        let client = requester.map(|requester| &requester.client);
         let (sender, receiver) = oneshot::channel();
         let evaluation = WALK_COST * work.walks() + response_bytes.unwrap_or(0);
         let cost = COMMAND_COST + bytes + evaluation;
@@ -176,6 +221,9 @@ impl Queue {
                 bytes,
                 cost,
                 client: client.cloned(),
+                refuse_at: backlog
+                    .service_time(now)
+                    .saturating_add(patience(lane, requester)),
                 responder: Responder(sender),
             };
             backlog.bytes += bytes;
@@ -184,12 +232,7 @@ impl Queue {
                 && let Some(displaced) = backlog.items.displace()
             {
                 backlog.bytes -= displaced.bytes;
-                if let Some(client) = &displaced.client {
-                    client.note_held_back(Resource::Requests);
-                }
-                displaced
-                    .responder
-                    .send(Outcome::Refused(Error::TooManyRequests));
+                displaced.refuse_as_too_many();
             }
         }
         self.pushed.notify(1);
@@ -204,28 +247,35 @@ impl Queue {
         self.lanes[lane as usize].lock().items.len()
     }
 
-    /// Returns the next work whose client still waits.
-    pub(super) fn pop(&self, lane: Lane) -> Option<Queued> {
+    /// Returns the next work whose client still waits, and will for long enough.
+    pub(super) fn pop(&self, lane: Lane, now: Moment) -> Option<Queued> {
         let mut backlog = self.lanes[lane as usize].lock();
+        backlog.served_for = backlog.service_time(now);
+        backlog.served_at = backlog.served_at.max(now);
         loop {
             let queued = backlog.items.pop()?;
             backlog.bytes -= queued.bytes;
             // A caller that has gone reports a timeout or nothing, which allows either outcome. Skipping its write
             // keeps it from landing long after the client has moved on.
-            if !queued.responder.0.is_canceled() {
+            if queued.responder.0.is_canceled() {
+                continue;
+            }
+            if backlog.served_for < queued.refuse_at {
                 return Some(queued);
             }
+            queued.refuse_as_too_many();
         }
     }
 
     /// Returns the next work that is not urgent. A new leader has heavy work only from its time as a follower.
-    pub(super) fn pop_data(&self) -> Option<Queued> {
-        self.pop(Lane::Heavy).or_else(|| self.pop(Lane::Data))
+    pub(super) fn pop_data(&self, now: Moment) -> Option<Queued> {
+        self.pop(Lane::Heavy, now)
+            .or_else(|| self.pop(Lane::Data, now))
     }
 
     /// Refuses all data that waits.
-    pub(super) fn refuse(&self, error: &Error) {
-        while let Some(queued) = self.pop_data() {
+    pub(super) fn refuse(&self, error: &Error, now: Moment) {
+        while let Some(queued) = self.pop_data(now) {
             queued.responder.send(Outcome::Refused(error.clone()));
         }
     }
@@ -255,17 +305,47 @@ mod tests {
     use futures::FutureExt;
     use futures::future::BoxFuture;
 
-    /// Returns the request if it waits in the queue, and `None` if it is refused.
+    fn at(ms: u64) -> Moment {
+        Moment(0).after(Duration::from_millis(ms))
+    }
+
+    /// Returns a write with a timeout of 2 s if it waits in the queue, and `None` if it is refused.
     fn submit(queue: &Queue, bytes: usize) -> Option<BoxFuture<'_, Outcome>> {
-        let work = Work::Cleaning(CleaningStep::Begin(Revision::FIRST));
-        let client = Client::new(ClientId(1));
-        let mut request =
-            async move { queue.submit(work, Some(&client), None, bytes, None).await }.boxed();
+        let work = Work::Command {
+            kind: Arc::new(command::Kind::Txn(Default::default())),
+            identity: Arc::default(),
+            values: None,
+        };
+        let requester = Requester {
+            client: Client::new(ClientId(1)),
+            timeout: Some(Duration::from_secs(2)),
+            ..Requester::default()
+        };
+        let mut request = async move {
+            queue
+                .submit(work, Some(&requester), None, bytes, None, at(0))
+                .await
+        }
+        .boxed();
         let Some(outcome) = (&mut request).now_or_never() else {
             return Some(request);
         };
         assert!(matches!(outcome, Outcome::Refused(Error::TooManyRequests)));
         None
+    }
+
+    #[test]
+    fn a_write_is_refused_after_half_its_timeout_but_not_for_a_pause() {
+        let queue = Queue::default();
+        let mut waiting = Vec::from_iter((0..20).map(|_| submit(&queue, 1).unwrap()));
+        // The first five seconds count as 250 ms, so eight writes are served within the patience of 1 s.
+        let times = (0..20).map(|number| at(5000 + 100 * number));
+        assert_eq!(times.filter_map(|now| queue.pop_data(now)).count(), 8);
+        let last = waiting.pop().unwrap().now_or_never();
+        assert!(matches!(
+            last,
+            Some(Outcome::Refused(Error::TooManyRequests))
+        ));
     }
 
     #[test]

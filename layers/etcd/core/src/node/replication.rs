@@ -16,11 +16,10 @@ use futures::StreamExt;
 use std::time::Duration;
 use yadkv_client::Timestamp;
 use yadkv_client::watch::{Event, WatchError};
+use yadkv_proto::backoff::Backoff;
 
 /// The longest wait for the leader's next batch. The feed then runs well before any follower takes over.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause after a failed poll or watch.
-const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The watch then starts again at the current head, so that it leaves the regions that the tail has moved out of.
 const WATCH_LIFETIME: Duration = Duration::from_secs(60);
 /// The limit on rows that have arrived before an earlier one. Beyond it, the front loads the log again.
@@ -31,8 +30,11 @@ pub(super) async fn run(node: &Node, peers: &dyn Peers) -> Fatal {
     loop {
         let feed = async { Err(apply_feed(node).await) };
         let leader_is_back = async {
+            let mut backoff = Backoff::USUAL;
             while !poll_leader(node, peers).await? {
-                node.runtime.sleep(RETRY_DELAY).await;
+                node.runtime
+                    .sleep(backoff.delay(node.runtime.random()))
+                    .await;
             }
             Ok(())
         };
@@ -170,7 +172,10 @@ async fn after_failed_watch(node: &Node, error: WatchError) -> FeedEnd {
         return FeedEnd::TooOld(reason);
     }
     tracing::warn!(%error, "cannot follow the log: trying again");
-    node.runtime.sleep(RETRY_DELAY).await;
+    let mut backoff = Backoff::LONG;
+    node.runtime
+        .sleep(backoff.delay(node.runtime.random()))
+        .await;
     FeedEnd::Restart
 }
 

@@ -1,6 +1,7 @@
 //! The shares of a front that one call uses.
 
 use crate::tasks::yield_now;
+use std::time::Duration;
 use yadkv_fair::{Budget, Client, Held, Reservation};
 
 /// The amount of one turn in its budget. It is too large to be granted beyond the budget.
@@ -14,6 +15,8 @@ pub struct Requester {
     pub client: Client,
     /// The room for the call's next response, which the transport settles.
     pub reservation: Reservation,
+    /// The time for which the client waits, if it has said so.
+    pub timeout: Option<Duration>,
 }
 
 impl Requester {

@@ -6,8 +6,13 @@
 //! batch. The wait normally ends with the next regular memtable flush, and a region may hibernate
 //! in the meantime.
 //!
-//! Entries for a lagging peer are kept until the log reaches [`Config::lag_entries`] or
-//! [`Config::lag_bytes`], or the store forces compaction. That peer then needs a snapshot.
+//! Entries for a lagging peer are kept only while they are affordable. A peer that lags by more than this needs a snapshot:
+//!
+//! | state | the lag that is waited for |
+//! |---|---|
+//! | the log is below [`Config::lag_entries`] and [`Config::lag_bytes`] | any |
+//! | the log has reached either | [`Config::log_entries`] or [`Config::log_bytes`], whichever is less |
+//! | the logs of a replica's store must shrink | also at most two [`MARK_INTERVAL`]s, or [`BYTES_MIN`] if that is more |
 
 use super::peer_core::PeerCore;
 use crate::config::Config;
@@ -27,6 +32,18 @@ const BYTES_MIN: u64 = 1 << 20;
 const AGE_MAX: Duration = Duration::from_secs(60);
 /// The time after which a flush is requested again.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for which compaction stays forced. A store repeats its demand while its logs are large.
+const FORCED_TIME: Duration = Duration::from_secs(3);
+/// The time between two notes of the log's end, by which a leader tells for how long a peer has lagged.
+const MARK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The last index of the log at two recent times.
+#[derive(Default)]
+struct Marks {
+    older: Index,
+    newer: Index,
+    newer_at: Moment,
+}
 
 #[derive(Clone, Copy)]
 struct PendingFlush {
@@ -40,8 +57,11 @@ pub(crate) struct LogCompaction {
     bytes: u64,
     /// The same for the entries up to `wanted` that are still in the log.
     pending_bytes: u64,
-    /// Set when the store's logs are large, so that even a short prefix is compacted.
-    forced: bool,
+    /// The applied index from which `bytes` counts.
+    counted_from: Option<Index>,
+    /// Until this time a store's logs count as large, so that even a short prefix is compacted.
+    forced_until: Moment,
+    marks: Marks,
     /// The time of the last proposal.
     proposed: Moment,
     /// The index to truncate to once it is durable.
@@ -54,13 +74,22 @@ pub(crate) struct LogCompaction {
 impl LogCompaction {
     pub(super) fn propose_truncation(&mut self, core: &mut PeerCore, now: Now, config: &Config) {
         let start = self.compacted_index(core);
-        let waits_for_lagging = core.applied_after(start) < config.lag_entries
-            && self.bytes < config.lag_bytes
-            && !self.forced;
-        let replicated = if waits_for_lagging {
-            core.node.replicated_index()
+        self.counted_from.get_or_insert(core.applied.index);
+        if now.moment.since(self.marks.newer_at) >= MARK_INTERVAL {
+            self.marks = Marks {
+                older: self.marks.newer,
+                newer: core.node.last_index(),
+                newer_at: now.moment,
+            };
+        }
+        let is_forced = now.moment < self.forced_until;
+        let is_long =
+            core.applied_after(start) >= config.lag_entries || self.bytes >= config.lag_bytes;
+        let replicated = if is_forced || is_long {
+            let lag_max = self.lag_max(core, is_forced, config);
+            core.node.replicated_index_within(lag_max)
         } else {
-            core.node.replicated_index_within(config.log_entries)
+            core.node.replicated_index()
         };
         let Some(replicated) = replicated else {
             return;
@@ -73,7 +102,7 @@ impl LogCompaction {
             || bytes >= config.log_bytes
             || (old && (entries >= ENTRIES_MIN || bytes >= BYTES_MIN))
             // The previous `TruncateLog` entry always remains.
-            || (self.forced && entries > 1);
+            || (is_forced && entries > 1);
         if !due || entries == 0 {
             return;
         }
@@ -82,8 +111,27 @@ impl LogCompaction {
         let proposed = core.propose_command(operation, now);
         if proposed.is_ok() {
             self.proposed = now.moment;
-            self.forced = false;
+            self.forced_until = Moment::default();
         }
+    }
+
+    /// Returns the number of entries by which a peer may lag, when the log cannot keep all that it lacks.
+    fn lag_max(&self, core: &PeerCore, is_forced: bool, config: &Config) -> u64 {
+        let start = self.compacted_index(core);
+        let entry_bytes = (self.bytes / core.applied_after(start).max(1)).max(1);
+        let usual = config.log_entries.min(config.log_bytes / entry_bytes);
+        if !is_forced {
+            return usual;
+        }
+        let recent = core.node.last_index().0.saturating_sub(self.marks.older.0);
+        // A few small entries are not worth a snapshot. But the size of those from before a restart is unknown.
+        let is_size_known = self.counted_from.is_some_and(|from| from <= start);
+        let negligible = if is_size_known {
+            BYTES_MIN / entry_bytes
+        } else {
+            0
+        };
+        usual.min(recent.max(negligible))
     }
 
     /// Returns the index before the first entry that no `TruncateLog` covers.
@@ -100,8 +148,8 @@ impl LogCompaction {
     }
 
     /// Forces compaction regardless of the local byte count, which a restart resets.
-    pub(crate) fn force(&mut self) {
-        self.forced = true;
+    pub(crate) fn force(&mut self, now: Moment) {
+        self.forced_until = now.after(FORCED_TIME);
     }
 
     /// Records the applied bytes and any applied `TruncateLog` index.

@@ -76,8 +76,8 @@ impl Queue {
         self.bytes
     }
 
-    /// Takes the commands for one entry of `term`. Rejects those evaluated in another term, and answers those that
-    /// `admit` keeps out.
+    /// Takes the commands for one entry of `term`. Rejects those evaluated in another term and those whose caller
+    /// has gone, and answers those that `admit` keeps out.
     fn pack(
         &mut self,
         pack_bytes: usize,
@@ -99,6 +99,11 @@ impl Queue {
             let kept = planted::is(Planted::EvaluationKeptOverTerms);
             if next.term.is_some_and(|evaluated| evaluated != term) && !kept {
                 next.responder.reject(region_error::stale_command());
+                continue;
+            }
+            // An evaluated command goes on, because its work is done and others of its group may depend on it.
+            if next.term.is_none() && !next.responder.is_awaited() {
+                next.responder.reject(region_error::too_late());
                 continue;
             }
             if let Err(answer) = admit(&mut next.command) {

@@ -109,10 +109,8 @@ impl Worker {
             StoreInput::Configure(wanted) => configure::configure(worker, &wanted, now),
             StoreInput::Inspect(inspection) => inspect::inspect(worker, inspection, now.moment),
             StoreInput::CompactLogs => {
-                for peer in worker.peers.values_mut() {
-                    peer.compaction.force();
-                }
-                worker.wake_all(|peer| peer.compaction.has_log_to_compact(&peer.core), now);
+                self.ticker.announce_large_logs(now.moment);
+                worker.compact_logs(|_| true, now);
             }
             StoreInput::ReportAll => {
                 for peer in worker.peers.values_mut() {

@@ -1,11 +1,14 @@
 //! Sends and receives the heartbeats of [store liveness](crate::region::store_liveness). They also carry each
-//! store's [log sequence](crate::region::log_sequence), its contact with PD, its disk space and its [wall clock](crate::region::wall_clock).
+//! store's [log sequence](crate::region::log_sequence), its contact with PD, its disk space, whether its
+//! logs must shrink, and its [wall clock](crate::region::wall_clock).
 
 use super::worker_core::WorkerCore;
 use crate::health::disk_space::DiskSpace;
+use crate::raftstore::peer::Peer;
 use crate::region::store_liveness::{HEARTBEAT_TICKS, PdContact};
 use crate::region::wall_clock::Source;
 use std::collections::BTreeSet;
+use std::time::Duration;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::metapb;
 use yadkv_proto::time::{Moment, Now};
@@ -13,18 +16,30 @@ use yadkv_proto::yadkvpb::{Beat, Envelope};
 
 /// Ticks between refreshes of the stores that share a region with this one.
 const NEIGHBOUR_TICKS: u64 = 50;
+/// Ticks between two compactions for the sake of other stores.
+const LARGE_LOGS_TICKS: u64 = 10;
+/// The time for which a store says that its logs must shrink, after it has last found so.
+const LARGE_LOGS_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Beats {
     /// Stores with replicas of the same regions.
     neighbours: BTreeSet<StoreId>,
     ticks: u64,
+    has_large_logs_until: Moment,
 }
 
 impl Beats {
+    pub(super) fn announce_large_logs(&mut self, now: Moment) {
+        self.has_large_logs_until = now.after(LARGE_LOGS_TIME);
+    }
+
     /// Sends liveness heartbeats, except during a disk stall, when other stores should take over.
     pub(super) fn tick(&mut self, worker: &mut WorkerCore, disk_stalled: bool, now: Now) {
         self.ticks += 1;
+        if self.ticks.is_multiple_of(LARGE_LOGS_TICKS) {
+            compact_logs_for_followers(worker, now);
+        }
         if worker.shard.number != 0 || disk_stalled {
             return;
         }
@@ -53,6 +68,7 @@ impl Beats {
                 reaches_pd: store_state.liveness.pd_contact() == PdContact::Steady,
                 wall_ms: now.wall_ms,
                 is_disk_full: worker.disk_space == DiskSpace::Full,
+                has_large_logs: now.moment < self.has_large_logs_until,
             };
             worker.effects.send.push(Envelope {
                 from: Some(at(own)),
@@ -68,6 +84,20 @@ impl Beats {
     }
 }
 
+/// A follower with a small disk would otherwise fill it with the entries that its leaders keep for a third store.
+fn compact_logs_for_followers(worker: &mut WorkerCore, now: Now) {
+    let liveness = &worker.shared.store_state.liveness;
+    let stores = liveness.with_large_logs(now.moment);
+    if stores.is_empty() {
+        return;
+    }
+    let has_replica_there = |peer: &Peer| {
+        let mut replicas = peer.view().region().peers.iter();
+        replicas.any(|replica| stores.contains(&StoreId(replica.store_id)))
+    };
+    worker.compact_logs(has_replica_there, now);
+}
+
 pub(super) fn on_beat(worker: &WorkerCore, from: StoreId, beat: &Beat, now: Moment) {
     let store_state = &worker.shared.store_state;
     store_state
@@ -75,6 +105,9 @@ pub(super) fn on_beat(worker: &WorkerCore, from: StoreId, beat: &Beat, now: Mome
         .record_heartbeat(from, beat.boot_id, now);
     store_state.liveness.set_reaches_pd(from, beat.reaches_pd);
     store_state.liveness.set_disk_full(from, beat.is_disk_full);
+    store_state
+        .liveness
+        .set_large_logs(from, beat.has_large_logs);
     if beat.wall_ms != 0 {
         store_state
             .wall_clock

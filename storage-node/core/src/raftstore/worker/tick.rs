@@ -37,6 +37,10 @@ impl Ticker {
         self.disk_stalled = stalled;
     }
 
+    pub(super) fn announce_large_logs(&mut self, now: Moment) {
+        self.beats.announce_large_logs(now);
+    }
+
     pub(super) fn begin_shutdown(&mut self) {
         self.shutting_down = true;
     }

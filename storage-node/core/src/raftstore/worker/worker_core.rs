@@ -75,6 +75,15 @@ impl WorkerCore {
             .for_each(|region| self.wake(region, now));
     }
 
+    /// Forces the log compaction of some regions.
+    pub(super) fn compact_logs(&mut self, wanted: impl Fn(&Peer) -> bool, now: Now) {
+        for peer in self.peers.values_mut().filter(|peer| wanted(peer)) {
+            peer.compaction.force(now.moment);
+        }
+        let has_work = |peer: &Peer| wanted(peer) && peer.compaction.has_log_to_compact(&peer.core);
+        self.wake_all(has_work, now);
+    }
+
     /// Stops and destroys a removed peer.
     pub(super) fn destroy(&mut self, region: RegionId, now: Now) {
         let Some(peer) = self.peers.shift_remove(&region) else {

@@ -37,6 +37,7 @@ use crate::region::view::{EvalToken, RegionView};
 use crate::request::region_error;
 use crate::request::responder::{Caller, Outcome, Responder};
 use crate::request::stage::Stage;
+use crate::request::urgency::Urgency;
 use bytes::Bytes;
 use group::Group;
 use std::collections::VecDeque;
@@ -45,6 +46,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use yadkv_engine::Engine;
 use yadkv_fair::Client;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::errorpb;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::KeyError;
 use yadkv_proto::time::Moment;
@@ -88,6 +90,18 @@ impl Work {
             Self::Command(command) => command.responder.client(),
             Self::Read(task) => task.responder.client(),
             Self::Group(_) | Self::Timestamps(_) => None,
+        }
+    }
+
+    /// Returns its urgency in a queue. A command has been admitted as a write, so only its deadline ends the wait.
+    pub fn urgency(&self) -> Urgency {
+        match self {
+            Self::Command(command) => Urgency {
+                patience: Urgency::NONE.patience,
+                ..command.responder.urgency()
+            },
+            Self::Read(task) => task.responder.urgency(),
+            Self::Group(_) | Self::Timestamps(_) => Urgency::NONE,
         }
     }
 
@@ -217,17 +231,30 @@ impl TxnCommand {
 
     /// Rejects the command with `ServerIsBusy`.
     pub fn reject_busy(self) {
+        self.reject(region_error::busy("the transaction scheduler is full"));
+    }
+
+    fn reject(self, error: errorpb::Error) {
         // Only one waiter is woken per release. If it vanished, the others would wait for a lock that is
         // free.
         if let Some(key) = self.awaited_key.filter(|_| self.latches.is_none()) {
             self.view.latches().defer_wake_up(key);
         }
-        self.responder
-            .reject(region_error::busy("the transaction scheduler is full"));
+        self.responder.reject(error);
+    }
+
+    /// Returns whether nobody needs the command any more. Others wait for the end of a transaction, even if its own
+    /// client has gone.
+    fn is_abandoned(&self) -> bool {
+        !self.request.frees_resources() && !self.responder.is_awaited()
     }
 
     /// Evaluates the command, or queues it for its latches. May block on disk I/O.
     pub fn evaluate(mut self: Box<Self>, engine: &dyn Engine) -> Evaluated {
+        if self.is_abandoned() {
+            self.reject(region_error::too_late());
+            return Evaluated::Done;
+        }
         let Some(token) = self.view.eval_token() else {
             return self.ask_worker();
         };
@@ -450,7 +477,7 @@ impl lock_wait::LockWaiter for TxnCommand {
     }
 
     fn is_wanted(&self) -> bool {
-        self.responder.caller().is_some_and(Caller::is_waiting)
+        self.responder.is_awaited()
     }
 }
 

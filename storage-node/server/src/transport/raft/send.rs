@@ -20,6 +20,7 @@ use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant as TokioInstant, MissedTickBehavior, timeout};
 use tokio_util::codec::FramedRead;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::yadkvpb::Envelope;
 use yadkv_tls::Connection;
@@ -31,8 +32,8 @@ const ENVELOPES_MAX: usize = 4096;
 const FRAME_BYTES_MAX: usize = 1 << 20;
 /// A buffer that has grown beyond this is freed.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Each failure is reported to every worker, so a store that stays down is tried only about once a second.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time without progress after which a write, or unacknowledged TCP data, fails the connection.
 const STALL_MAX: Duration = Duration::from_secs(4);
@@ -56,7 +57,7 @@ pub(super) async fn run(
         share,
         opened: VecDeque::new(),
     };
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = BACKOFF;
     let mut warnings = LogThrottle::default();
     loop {
         let ended = tokio::select! {
@@ -66,11 +67,7 @@ pub(super) async fn run(
         match ended {
             Ended::QueueClosed => return,
             Ended::Failed { lasted, reason } => {
-                backoff = if lasted >= BACKOFF_MAX {
-                    BACKOFF_MIN
-                } else {
-                    (backoff * 2).min(BACKOFF_MAX)
-                };
+                backoff.reset_if_lasted(lasted);
                 // With TLS, this is the only sign of an untrusted certificate.
                 match shared.tls.is_on().then(|| warnings.warn()).flatten() {
                     Some(_) => tracing::warn!(store = store.0, reason, "store is unreachable"),
@@ -81,7 +78,7 @@ pub(super) async fn run(
         (shared.unreachable)(store);
         tokio::select! {
             () = shared.stop.cancelled() => return,
-            () = tokio::time::sleep(backoff) => {}
+            () = tokio::time::sleep(backoff.delay(fastrand::u64(..))) => {}
         }
         waiting.clear();
     }

@@ -14,11 +14,13 @@ use crate::config::Config;
 use crate::metrics::Metrics;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
+use yadkv_fair::TokenBucket;
 use yadkv_metrics::{buckets, gauge_value};
+use yadkv_proto::time::Moment;
 use yadkv_storage_core::dispatch::Dispatcher;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -35,15 +37,33 @@ pub(super) enum Direction {
     Receive,
 }
 
-/// The times until which the bandwidth of one direction is reserved.
+/// The bandwidth of one direction.
 #[derive(Clone, Copy, Default)]
 struct Reserved {
-    repairs: Option<Instant>,
-    others: Option<Instant>,
+    repairs: Flow,
+    others: Flow,
 }
 
-fn is_recent(reserved_until: Option<Instant>, now: Instant) -> bool {
-    reserved_until.is_some_and(|until| now < until + AFTERMATH)
+/// The bandwidth of one kind of snapshot.
+#[derive(Clone, Copy)]
+struct Flow {
+    bytes: TokenBucket,
+    /// The time at which its last chunk is paid for.
+    busy_until: Option<Moment>,
+}
+
+impl Default for Flow {
+    fn default() -> Self {
+        Self {
+            bytes: TokenBucket::full(0.0, 0.0),
+            busy_until: None,
+        }
+    }
+}
+
+fn is_recent(flow: Flow, now: Moment) -> bool {
+    let until = flow.busy_until;
+    until.is_some_and(|until| now < until.after(AFTERMATH))
 }
 
 struct State {
@@ -78,13 +98,13 @@ impl Pace {
     /// Reserves bandwidth for a chunk, and returns the time to wait for it.
     pub(super) fn reserve(&self, direction: Direction, is_repair: bool, bytes: usize) -> Duration {
         let limit = self.limit();
-        let now = Instant::now();
+        let now = clock::moment();
         let mut state = self.state.lock();
         // A lowered limit takes effect immediately.
         let rate = state.rate.min(limit);
         let is_unlimited = direction == Direction::Receive && rate == limit;
         let reserved = &mut state.reserved[direction as usize];
-        let (share, until) = if is_repair {
+        let (share, flow) = if is_repair {
             let left_to_others = if is_recent(reserved.others, now) {
                 floor(limit)
             } else {
@@ -98,17 +118,18 @@ impl Pace {
             (rate, &mut reserved.others)
         };
         if is_unlimited {
-            *until = Some(now);
+            flow.busy_until = Some(now);
             return Duration::ZERO;
         }
-        let start = until.map_or(now, |until| until.max(now));
-        *until = Some(start + Duration::from_secs_f64(bytes as f64 / share as f64));
-        start - now
+        flow.bytes.set_rate(share as f64, 0.0, now);
+        let delay = flow.bytes.reserve(bytes as f64, now);
+        flow.busy_until = Some(now.after(flow.bytes.delay(now)));
+        delay
     }
 
     /// Returns whether snapshots have been absent lately, or as slow as they get.
     fn is_harmless(&self) -> bool {
-        let now = Instant::now();
+        let now = clock::moment();
         let state = self.state.lock();
         let is_floor = state.rate <= floor(self.limit());
         state.reserved.iter().all(|reserved| {

@@ -21,6 +21,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use yadkv_engine::Engine;
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::id::{ClusterId, PeerId, RegionId, StoreId};
 use yadkv_proto::yadkvpb::transport_client::TransportClient;
 use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotOffer};
@@ -30,9 +31,12 @@ use yadkv_tls::{Tls, error_text};
 
 /// Chunks on their way into a connection.
 const CHUNKS_IN_FLIGHT: usize = 4;
-const SEND_TIMEOUT: Duration = Duration::from_secs(1500);
+/// The time without a further chunk after which a transfer fails. It also covers the installation.
+const STALL_MAX: Duration = Duration::from_secs(600);
+/// The time for which a ping may stay unanswered. It waits behind a whole window of chunks, and several transfers may
+/// share a link of 10 Mbit/s.
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY: Duration = Duration::from_millis(50);
 /// The delay before a failure is reported. Raft retries immediately, and the usual cause is a lack
 /// of slots.
 const FAILURE_BACKOFF: Duration = Duration::from_millis(200);
@@ -90,6 +94,17 @@ impl Drop for ProgressGuard {
             .is_some_and(|bytes| Arc::ptr_eq(bytes, &self.bytes))
         {
             list.remove(&self.key);
+        }
+    }
+}
+
+/// Completes once a transfer has sent nothing for [`STALL_MAX`].
+async fn stall(sent: &AtomicU64) {
+    loop {
+        let before = sent.load(Ordering::Relaxed);
+        tokio::time::sleep(STALL_MAX).await;
+        if sent.load(Ordering::Relaxed) == before {
+            return;
         }
     }
 }
@@ -157,9 +172,10 @@ impl OutgoingSnapshots {
                 },
             )
         };
+        let mut backoff = Backoff::BRIEF;
         while !self.context.stop.is_cancelled() && !self.context.router.send(task.region, result())
         {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(backoff.delay(fastrand::u64(..))).await;
         }
     }
 
@@ -169,9 +185,9 @@ impl OutgoingSnapshots {
         };
         let _counted = self.context.metrics.regions.snapshot("send");
         let progress = self.context.snapshot_progress.begin(task);
-        match tokio::time::timeout(SEND_TIMEOUT, self.transfer(task, &progress.bytes)).await {
-            Ok(result) => result,
-            Err(_) => Err("timed out".into()),
+        tokio::select! {
+            result = self.transfer(task, &progress.bytes) => result,
+            () = stall(&progress.bytes) => Err(format!("no progress for {STALL_MAX:?}")),
         }
     }
 
@@ -184,7 +200,7 @@ impl OutgoingSnapshots {
             .map_err(|error| error.to_string())?
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE)
+            .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true)
             .tcp_nodelay(true);
         let connector = self.context.tls.connector();

@@ -104,9 +104,11 @@ impl StoreHost {
         let mut scheduler = scheduler.lock();
         // Apply sometimes falls behind, which reads must tolerate.
         let slow = scheduler.slow_data.contains(&self.machine());
+        // A stated capacity already includes such pauses.
+        let pauses = scheduler.capacity.is_none();
         let delay = match scheduler.rngs.machine(self.machine()).below(1000) {
             0..100 if slow => scheduler.rngs.machine(self.machine()).millis(500, 2500),
-            0..5 => scheduler.rngs.machine(self.machine()).millis(20, 400),
+            0..5 if pauses => scheduler.rngs.machine(self.machine()).millis(20, 400),
             _ => scheduler.rngs.machine(self.machine()).micros(10, 150),
         };
         let stalled = scheduler.stalled_apply.get(&self.machine()).copied();
@@ -146,7 +148,14 @@ impl StoreHost {
             Ok(mut prepared) => {
                 own.queue.requeue(std::mem::take(&mut prepared.remaining));
                 observer.applying_batch(scheduler, &prepared, &running.store_state.regions);
+                let bytes = prepared.batch.bytes() as u64;
                 own.state = State::Writing(Box::new(prepared));
+                let mut scheduler = scheduler.lock();
+                if let Some(capacity) = scheduler.capacity {
+                    let seconds = bytes as f64 / capacity.applied_bytes_per_second as f64;
+                    let delay = Duration::from_secs_f64(seconds);
+                    return self.later(&mut scheduler, delay, StoreEvent::ApplyWritten(number));
+                }
             }
             Err(error) => return scheduler.lock().violated(format!("apply fails: {error}")),
         }
@@ -194,7 +203,7 @@ impl StoreHost {
         else {
             return;
         };
-        let batch = std::mem::take(&mut prepared.batch);
+        let batch = prepared.take_writes();
         let written = if planted::is(Planted::RowCacheBypassed) {
             disk.write(batch, Durability::Buffered)
         } else {

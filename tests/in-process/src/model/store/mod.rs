@@ -9,6 +9,7 @@
 //! prefix of its unsynced writes, and the process's pending responses are dropped.
 
 mod access;
+mod admission;
 pub mod apply;
 mod corruption;
 mod feed;
@@ -42,7 +43,7 @@ use yadkv_engine::comparison::EveryScan;
 use yadkv_engine::memory::Memory;
 use yadkv_engine::row_cache::RowCache;
 use yadkv_engine::{Engine, LogEngine};
-use yadkv_proto::api::StoreRequest;
+use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::{ClusterId, RegionId, StoreId};
 use yadkv_proto::recoverypb::MetadataCopy;
 use yadkv_proto::release;
@@ -143,6 +144,7 @@ pub struct Running {
     /// The corruption that was last reported to the workers.
     corruption: Corruption,
     jobs: BTreeMap<u64, Job>,
+    queues: admission::Queues,
     /// The store as its PD tasks see it, and the queues to them.
     local: LocalStore,
     to_pd: pd_tasks::Senders,
@@ -239,6 +241,7 @@ impl StoreHost {
             StoreEvent::Open => self.open(scheduler, observer),
             StoreEvent::Tick(number) => {
                 self.note_closed(observer);
+                self.expire_waiting(scheduler);
                 self.tick(scheduler, number);
             }
             StoreEvent::Loop(number) => self.make_round(scheduler, number),
@@ -313,7 +316,8 @@ impl StoreHost {
                 );
             }
         }
-        // Any step may have released a latch or lock that other commands wait for.
+        // Any step may have released a permit, a latch or a lock that other requests wait for.
+        self.start_waiting(scheduler);
         self.schedule_commands(scheduler);
         if let Some(running) = self.runs() {
             observer.after_store(
@@ -436,6 +440,7 @@ impl StoreHost {
             lifecycle: snapshot::PeerLifecycle::new(parts.engines()),
             corruption: Corruption::default(),
             jobs: BTreeMap::new(),
+            queues: admission::Queues::default(),
             local: local.clone(),
             to_pd,
             resolver: Arc::default(),
@@ -517,9 +522,12 @@ impl StoreHost {
             scheduler.unanswered.insert(number, open);
             number
         };
-        let reply: Reply = Box::new(move |response| {
+        let reply: Reply = Box::new(move |response: StoreResponse| {
             let mut scheduler = shared.lock();
             scheduler.unanswered.remove(&number);
+            if response.region_error().is_none() && scheduler.calls.caller(call).is_none() {
+                scheduler.served_in_vain += 1;
+            }
             if scheduler.boot_id(machine) == boot_id {
                 scheduler.respond(machine, call, RpcResult::Store(Box::new(response)));
             }
@@ -529,8 +537,9 @@ impl StoreHost {
         };
         match request {
             StoreRequest::PollFeed(poll) => self.poll_feed(scheduler, poll, reply),
-            request => self.dispatch(scheduler, request, reply),
+            request => self.admit(scheduler, from, request, reply),
         }
+        self.start_waiting(scheduler);
         self.schedule_commands(scheduler);
     }
 

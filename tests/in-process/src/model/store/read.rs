@@ -30,6 +30,8 @@ use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler as _, TxnCommand, 
 pub enum Job {
     /// A read at one of its pauses.
     Read(PausedRead),
+    /// A scan that occupies a thread, in a run with a capacity.
+    Scan(LeaseRead, ReadTask),
     /// A read that ReadIndex has confirmed.
     Confirmed(ConfirmedRead),
     /// A transaction command to evaluate.
@@ -59,7 +61,6 @@ impl StoreHost {
     }
 
     fn follow(&mut self, scheduler: &Shared, next: Next) {
-        let machine = self.machine();
         let Some(running) = self.running() else {
             return;
         };
@@ -78,31 +79,44 @@ impl StoreHost {
             }
             Next::Send(region, input) => self.input(scheduler, region, input),
             Next::Read(read, task) => {
-                let is_scan = task.responder.kind().is_scan();
-                let dispatcher = running.dispatcher.clone();
-                let host = EventHost {
-                    rows: running.rows.clone(),
-                    scheduler: scheduler.clone(),
-                    machine,
-                };
-                // As in the server, the cache comes first.
-                let steps = async move {
-                    match dispatcher
-                        .serve_read(read, task, Source::Cache, &host)
-                        .await
-                    {
-                        Next::Read(read, task) => {
-                            dispatcher
-                                .serve_read(read, task, Source::Snapshot, &host)
-                                .await
-                        }
-                        next => next,
-                    }
-                };
-                let steps = Box::pin(steps);
-                self.schedule_job(scheduler, Job::Read(PausedRead { steps, is_scan }));
+                let has_capacity = scheduler.lock().capacity.is_some();
+                if has_capacity && task.responder.kind().is_scan() {
+                    self.queue_scan(scheduler, read, task);
+                } else {
+                    self.begin_read(scheduler, read, task);
+                }
             }
         }
+    }
+
+    fn begin_read(&mut self, scheduler: &Shared, read: LeaseRead, task: ReadTask) {
+        let machine = self.machine();
+        let Some(running) = self.running() else {
+            return;
+        };
+        let is_scan = task.responder.kind().is_scan();
+        let dispatcher = running.dispatcher.clone();
+        let host = EventHost {
+            rows: running.rows.clone(),
+            scheduler: scheduler.clone(),
+            machine,
+        };
+        // As in the server, the cache comes first.
+        let steps = async move {
+            match dispatcher
+                .serve_read(read, task, Source::Cache, &host)
+                .await
+            {
+                Next::Read(read, task) => {
+                    dispatcher
+                        .serve_read(read, task, Source::Snapshot, &host)
+                        .await
+                }
+                next => next,
+            }
+        };
+        let steps = Box::pin(steps);
+        self.schedule_job(scheduler, Job::Read(PausedRead { steps, is_scan }));
     }
 
     pub(super) fn serve_later(&mut self, scheduler: &Shared, read: ConfirmedRead) {
@@ -163,6 +177,10 @@ impl StoreHost {
         let rows = running.rows.clone();
         match running.jobs.remove(&id) {
             Some(Job::Read(read)) => self.step_read(scheduler, read),
+            Some(Job::Scan(read, task)) => {
+                self.free_scan_thread();
+                self.begin_read(scheduler, read, task);
+            }
             Some(Job::Confirmed(read)) if read.is_txn_command() => {
                 let now = scheduler.lock().moment(self.machine());
                 if let Some(running) = self.running() {

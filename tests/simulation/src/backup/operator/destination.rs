@@ -16,7 +16,7 @@ use yadkv_backup::repository::catalog::chain;
 use yadkv_backup::repository::{Repository, object_name, timeline};
 use yadkv_backup::storage::memory::Memory;
 use yadkv_backup::storage::{Decrypt, Encrypt, Listing, Storage};
-use yadkv_backup::task::{TaskDispatcher, Worker};
+use yadkv_backup::task::{RateLimit, TaskDispatcher, Worker};
 use yadkv_backup::{Error, JobLimits, Result};
 use yadkv_client::Client;
 use yadkv_client::runtime::Runtime;
@@ -93,7 +93,7 @@ impl Destination {
                 encrypt: Some(Arc::new(Key(self.key()))),
                 decrypt: Some(Arc::new(Identities(oldest_key))),
             },
-            rate_limit: Arc::default(),
+            rate_limit: Arc::new(RateLimit::new(0)),
             streams: Arc::default(),
             limits: JobLimits {
                 fence_wait: Duration::from_secs(2),

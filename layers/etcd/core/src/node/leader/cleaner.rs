@@ -141,7 +141,14 @@ impl Cleaner<'_> {
         match self
             .node
             .queue
-            .submit(work, None, Some(self.term), 0, None)
+            .submit(
+                work,
+                None,
+                Some(self.term),
+                0,
+                None,
+                self.node.runtime.now(),
+            )
             .await
         {
             Outcome::Committed { .. } => Ok(()),

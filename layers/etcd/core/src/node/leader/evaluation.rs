@@ -144,7 +144,7 @@ impl<'a> Evaluation<'a> {
             if is_full || this.has_auth_rows {
                 break;
             }
-            let Some(queued) = node.queue.pop_data() else {
+            let Some(queued) = node.queue.pop_data(this.now) else {
                 break;
             };
             this.evaluate(queued);
@@ -152,7 +152,7 @@ impl<'a> Evaluation<'a> {
         }
         // Every renewal that has arrived by `now` joins this batch, however full it is. Expiry comes last, so that such
         // a renewal still saves its lease.
-        let urgent = std::iter::from_fn(|| node.queue.pop(Lane::Urgent));
+        let urgent = std::iter::from_fn(|| node.queue.pop(Lane::Urgent, this.now));
         for queued in Vec::from_iter(urgent.take(QUEUED_REQUESTS_MAX)) {
             this.evaluate(queued);
         }

@@ -111,6 +111,11 @@ impl Group {
         if let Some(latches) = self.latches.as_mut().filter(|_| is_open) {
             for follower in latches.take_followers(WAITERS_MAX, may_join) {
                 follower.note_latch_wait();
+                if follower.is_abandoned() {
+                    self.use_wake_up(&follower);
+                    follower.responder.reject(region_error::too_late());
+                    continue;
+                }
                 follower.responder.enter(Stage::Disk);
                 self.pending.push_back(follower);
             }
