@@ -19,6 +19,7 @@ mod foreground;
 mod hibernation;
 mod locks;
 mod noisy_neighbour;
+mod overload;
 mod pd_kill;
 mod pd_scale;
 mod puts;
@@ -68,7 +69,7 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 20] = [
+const BENCHMARKS: [(&str, Measure); 21] = [
     ("hibernation", hibernation::measure),
     ("balance", balance::grow),
     ("drain", balance::shrink),
@@ -89,6 +90,7 @@ const BENCHMARKS: [(&str, Measure); 20] = [
     ("locks", locks::measure),
     ("service", service::measure),
     ("noisy-neighbour", noisy_neighbour::measure),
+    ("overload", overload::measure),
 ];
 
 /// Runs the benchmarks with these names, or all of them if there is no name.

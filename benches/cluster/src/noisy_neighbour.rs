@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, join_all};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options, RawClient};
+use yadkv_proto::codec;
 use yadkv_test_kit::etcd::{self, Etcd};
 use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::process::resident_mib;
@@ -223,7 +224,14 @@ struct Outcome {
 impl Light {
     async fn connect(cluster: &Cluster, fronts: Option<&Fronts>) -> Self {
         let Some(fronts) = fronts else {
-            return Self::Raw(connect(cluster).await.raw());
+            let client = connect(cluster).await;
+            // A write also waits for those before it in its region's log, so the light client has a region of its own.
+            let boundaries =
+                ["light", "lighu"].map(|key| codec::encode(&[b"r\0\0\0", key.as_bytes()].concat()));
+            for boundary in boundaries {
+                cluster.ctl(&["region", "split", &boundary.escape_ascii().to_string()]);
+            }
+            return Self::Raw(client.raw());
         };
         let etcd = Etcd::of(fronts, 0);
         let lease = etcd.grant(LEASE_TTL).await.expect("the front is available");

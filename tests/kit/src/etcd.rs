@@ -6,6 +6,7 @@ use crate::poll::TIMEOUT;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use prost::Message;
+use std::time::Duration;
 use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
@@ -27,6 +28,7 @@ pub const ALL: Bytes = Bytes::from_static(&[0]);
 pub struct Etcd {
     channel: Channel,
     token: Option<String>,
+    timeout: Option<Duration>,
 }
 
 impl Etcd {
@@ -43,18 +45,30 @@ impl Etcd {
         Self {
             channel,
             token: None,
+            timeout: None,
         }
     }
 
     pub fn with_token(&self, token: &str) -> Self {
         Self {
-            channel: self.channel.clone(),
             token: Some(token.to_owned()),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a client that tells the front how long it waits.
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self {
+            timeout: Some(timeout),
+            ..self.clone()
         }
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
+        if let Some(timeout) = self.timeout {
+            request.set_timeout(timeout);
+        }
         if let Some(token) = &self.token {
             request
                 .metadata_mut()

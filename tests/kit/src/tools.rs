@@ -1,7 +1,9 @@
 //! Finds and runs the external programs of tests. A missing program fails the test.
 
 use crate::repository;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 /// Returns a command for a program that `make setup-ecosystem` has installed or that is on `PATH`.
 ///
@@ -33,6 +35,23 @@ pub fn run(command: &mut Command) {
     let [errors, printed] =
         [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text));
     assert!(output.status.success(), "{command:?}: {errors}{printed}");
+}
+
+/// Builds one `main` package of `tests/ecosystem/clients/go` into `folder` and returns the program's path.
+///
+/// # Panics
+/// Panics if `go` is not installed or the package does not compile.
+pub fn build_go(package: &str, folder: &Path) -> PathBuf {
+    // Concurrent builds would each compile client-go, which takes minutes until Go has cached it.
+    static BUILDING: Mutex<()> = Mutex::new(());
+    let _building = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
+    let program = folder.join(format!("go-{package}"));
+    run(command("go")
+        .args(["build", "-o"])
+        .arg(&program)
+        .arg(format!("./{package}"))
+        .current_dir(repository("tests/ecosystem/clients/go")));
+    program
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Builds the programs in `tests/ecosystem/clients`, which use the unmodified clients.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+pub(crate) use yadkv_test_kit::tools::build_go;
 use yadkv_test_kit::tools::{command, run};
 
 /// Returns the path of a folder in `tests/ecosystem/clients`.
@@ -22,20 +22,4 @@ pub(crate) fn build_java(name: &str, out: &Path) -> String {
         .current_dir(client_sources(name)));
     let libraries = std::fs::read_to_string(classpath).expect("Maven has written the file");
     format!("{}:{libraries}", out.join("classes").display())
-}
-
-/// Builds one `main` package of the Go module into `folder` and returns the program's path.
-///
-/// Panics if `go` is not installed or the package does not compile.
-pub(crate) fn build_go(package: &str, folder: &Path) -> PathBuf {
-    // Concurrent builds would each compile client-go, which takes minutes until Go has cached it.
-    static BUILDING: Mutex<()> = Mutex::new(());
-    let _building = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
-    let program = folder.join(format!("go-{package}"));
-    run(command("go")
-        .args(["build", "-o"])
-        .arg(&program)
-        .arg(format!("./{package}"))
-        .current_dir(client_sources("go")));
-    program
 }
