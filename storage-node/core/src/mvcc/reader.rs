@@ -319,6 +319,7 @@ impl MvccReader<'_> {
         let mut result = ReadResult::new(self.caller);
         let mut window = PrefetchWindow::default();
         for (position, key) in request.keys.iter().enumerate() {
+            result.begin_key(position)?;
             self.prefetch(window.advance(self.snapshot, &request.keys, position), read);
             let found = self.point(key, read)?;
             if let Some(pair) = pair(key.clone(), found) {

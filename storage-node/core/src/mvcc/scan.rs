@@ -12,13 +12,14 @@ use super::key_reader::{KeyReader, client_key, corrupt};
 use super::keys;
 use super::reader::{Found, KeyResult, LockCheck, MvccReader, ReadOptions, check_lock, pair};
 use crate::region::layout::{DEFAULT, LOCK, WRITE};
-use crate::request::read_result::{ReadError, ReadResult};
+use crate::request::read_result::{ReadError, ReadResult, ResponseSize, check_awaited};
 use bytes::{Bytes, BytesMut};
+use prost::Message;
 use std::collections::BTreeMap;
 use yadkv_engine::{Direction, OrderedReader, PageScan, Step};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{
-    KeyError, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
+    KeyError, LockInfo, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
 };
 use yadkv_proto::storagepb::LockRecord;
 use yadkv_proto::ts::Ts;
@@ -263,7 +264,7 @@ impl MvccReader<'_> {
             if !matches!(seen, LockCheck::Ignore) {
                 locks.insert(Bytes::copy_from_slice(key), Row::Lock(Box::new(lock), seen));
             }
-            locks.len() < wanted
+            Ok(locks.len() < wanted)
         })?;
         for key in self.memory_locks.keys().filter(|key| range.contains(key)) {
             if let Some(lock) = self.memory_lock(key, read.context) {
@@ -344,9 +345,7 @@ impl MvccReader<'_> {
                 found.extend(picker.end());
                 break;
             }
-            if !self.caller.is_waiting() {
-                return Err(ReadError::Abandoned);
-            }
+            check_awaited(self.caller)?;
             // The version that the read sees may be among those that the scan has not reached.
             picker.candidate = read.version_of(&KeyReader::new(self.snapshot, &picker.key))?;
             found.extend(picker.end());
@@ -367,6 +366,7 @@ impl MvccReader<'_> {
         let range = range.intersect(self.region.range());
         let rights = self.caller.tenant().map(|tenant| &tenant.rights);
         let mut response = ScanLockResponse::default();
+        let mut size = ResponseSize::new(self.caller);
         if !range.is_empty() {
             self.each_lock(
                 &range,
@@ -380,9 +380,10 @@ impl MvccReader<'_> {
                     if !is_visible {
                         response.is_incomplete = true;
                     } else if lock.start_ts <= request.max_version {
+                        size.add(size_of::<LockInfo>() + user_key.len() + lock.encoded_len())?;
                         response.locks.push(lock_info(&user_key, &lock));
                     }
-                    request.limit == 0 || response.locks.len() < request.limit as usize
+                    Ok(request.limit == 0 || response.locks.len() < request.limit as usize)
                 },
             )?;
         }
@@ -399,7 +400,7 @@ impl MvccReader<'_> {
         range: &KeyRange,
         direction: Direction,
         keys: usize,
-        mut wants_more: impl FnMut(&[u8], Bytes, LockRecord) -> bool,
+        mut wants_more: impl FnMut(&[u8], Bytes, LockRecord) -> Result<bool, ReadError>,
     ) -> Result<(), ReadError> {
         let page = PageScan {
             family: LOCK,
@@ -412,7 +413,7 @@ impl MvccReader<'_> {
         };
         self.each_row(&page, |key, stored| {
             let lock = format::decode_lock(stored).map_err(|error| corrupt(key, &error))?;
-            if wants_more(key, client_key(key)?, lock) {
+            if wants_more(key, client_key(key)?, lock)? {
                 Ok(Step::Live)
             } else {
                 Ok(Step::Stop)

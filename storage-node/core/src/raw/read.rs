@@ -14,7 +14,7 @@ use crate::planted::{self, Planted};
 use crate::region::layout::{self, RawValue};
 use crate::region::view::RegionView;
 use crate::request::prefetch::PrefetchWindow;
-use crate::request::read_result::{Invalid, ReadError, ReadResult};
+use crate::request::read_result::{Invalid, ReadError, ReadResult, check_awaited};
 use crate::request::region_error;
 use crate::request::responder::Caller;
 use bytes::{Bytes, BytesMut};
@@ -151,6 +151,7 @@ impl RawReader<'_> {
         let mut result = self.new_result();
         let mut window = PrefetchWindow::default();
         for (position, key) in request.keys.iter().enumerate() {
+            result.begin_key(position)?;
             let ahead = window.advance(self.snapshot, &request.keys, position);
             // An invalid key is reported in its turn.
             for stored in ahead.iter().flat_map(|key| keys.stored(key)) {
@@ -228,6 +229,7 @@ impl RawReader<'_> {
         let keys = key_space(request.context.as_deref(), &request.cf)?;
         let mut result = self.new_result();
         for (position, range) in request.ranges.iter().enumerate() {
+            check_awaited(self.caller)?;
             let open_end = request
                 .ranges
                 .get(position + 1)
@@ -281,6 +283,7 @@ impl RawReader<'_> {
         let keys = key_space(request.context.as_deref(), "")?;
         let mut response = RawChecksumResponse::default();
         for range in &request.ranges {
+            check_awaited(self.caller)?;
             let stored = keys.stored_range(&range.start_key, &range.end_key);
             let walk = Walk {
                 keys,

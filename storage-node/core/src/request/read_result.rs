@@ -1,11 +1,13 @@
 //! The result buffer and the errors of reads.
 //!
-//! A result that grows beyond [`SMALL_RESPONSE_BYTES_MAX`] waits for its turn. Beyond `RESPONSE_BYTES_MAX` it must
-//! reserve memory from its [`Caller`], and fails if it cannot.
+//! A request does not show how large its response will be, so whatever repeats in a response is counted in a
+//! [`ResponseSize`]. Beyond [`SMALL_RESPONSE_BYTES_MAX`] it must reserve memory from its [`Caller`], and fails if it cannot.
+//! A read also waits for its turn there.
 
 use super::responder::{Caller, ReserveError};
 use crate::config::SMALL_RESPONSE_BYTES_MAX;
 use bytes::{Bytes, BytesMut};
+use prost::Message;
 use yadkv_proto::kvrpcpb::KvPair;
 
 /// An invalid request. The message goes into the response's `error` field.
@@ -63,12 +65,48 @@ impl Packer {
     }
 }
 
+/// The number of a batch's keys after which a read checks whether its client still waits.
+const CANCEL_CHECK_KEYS: usize = 256;
+
+/// Ends a read whose client has gone.
+pub(crate) fn check_awaited(caller: &dyn Caller) -> Result<(), ReadError> {
+    if caller.is_waiting() {
+        Ok(())
+    } else {
+        Err(ReadError::Abandoned)
+    }
+}
+
+/// The memory of a response that is being built.
+pub(crate) struct ResponseSize<'a> {
+    caller: &'a dyn Caller,
+    bytes: usize,
+}
+
+impl<'a> ResponseSize<'a> {
+    pub(crate) fn new(caller: &'a dyn Caller) -> Self {
+        Self { caller, bytes: 0 }
+    }
+
+    pub(crate) fn add(&mut self, bytes: usize) -> Result<(), ReadError> {
+        self.bytes += bytes;
+        if self.bytes <= SMALL_RESPONSE_BYTES_MAX {
+            return Ok(());
+        }
+        self.caller
+            .reserve(self.bytes)
+            .map_err(|reason| match reason {
+                ReserveError::Busy => ReadError::Busy,
+                ReserveError::TooLarge => ReadError::TooLarge(self.bytes),
+            })
+    }
+}
+
 /// The pairs of a response, with their memory use.
 pub(crate) struct ReadResult<'a> {
-    pub(crate) caller: &'a dyn Caller,
     pub(crate) pairs: Vec<KvPair>,
     pub(crate) packer: Packer,
-    bytes: usize,
+    size: ResponseSize<'a>,
     /// The `bytes_limit` of a scan, or 0.
     bytes_limit: usize,
     turn: Option<Box<dyn Send>>,
@@ -77,10 +115,9 @@ pub(crate) struct ReadResult<'a> {
 impl<'a> ReadResult<'a> {
     pub(crate) fn new(caller: &'a dyn Caller) -> Self {
         Self {
-            caller,
             pairs: Vec::new(),
             packer: Packer::default(),
-            bytes: 0,
+            size: ResponseSize::new(caller),
             bytes_limit: 0,
             turn: None,
         }
@@ -93,7 +130,19 @@ impl<'a> ReadResult<'a> {
 
     /// Returns whether a scan must end its page here. A full page has at least one pair, after which the client continues.
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes_limit != 0 && self.bytes > self.bytes_limit
+        self.is_full_at(self.size.bytes)
+    }
+
+    fn is_full_at(&self, bytes: usize) -> bool {
+        self.bytes_limit != 0 && bytes > self.bytes_limit
+    }
+
+    /// A batch get calls this for each key, because absent keys take time although they add no pair.
+    pub(crate) fn begin_key(&self, position: usize) -> Result<(), ReadError> {
+        if (position + 1).is_multiple_of(CANCEL_CHECK_KEYS) {
+            check_awaited(self.size.caller)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn push(&mut self, key: Bytes, value: Bytes) -> Result<(), ReadError> {
@@ -106,24 +155,18 @@ impl<'a> ReadResult<'a> {
 
     /// Adds a pair, which may carry an error instead of a value.
     pub(crate) fn push_pair(&mut self, pair: KvPair) -> Result<(), ReadError> {
-        self.bytes += size_of::<KvPair>() + pair.key.len() + pair.value.len();
+        // The error for a lock names its primary key, and may list all keys of its transaction.
+        let error_bytes = pair.error.as_deref().map_or(0, Message::encoded_len);
+        let bytes = size_of::<KvPair>() + pair.key.len() + pair.value.len() + error_bytes;
+        let total = self.size.bytes + bytes;
         // A full page grows no further, so waiting would only hold its memory for longer.
-        if self.bytes > SMALL_RESPONSE_BYTES_MAX && !self.is_full() {
+        if total > SMALL_RESPONSE_BYTES_MAX && !self.is_full_at(total) {
             if self.turn.is_none() {
-                self.turn = Some(self.caller.wait_for_turn());
+                self.turn = Some(self.size.caller.wait_for_turn());
             }
-            if !self.caller.is_waiting() {
-                return Err(ReadError::Abandoned);
-            }
+            check_awaited(self.size.caller)?;
         }
-        if self.bytes > SMALL_RESPONSE_BYTES_MAX {
-            self.caller
-                .reserve(self.bytes)
-                .map_err(|reason| match reason {
-                    ReserveError::Busy => ReadError::Busy,
-                    ReserveError::TooLarge => ReadError::TooLarge(self.bytes),
-                })?;
-        }
+        self.size.add(bytes)?;
         self.pairs.push(pair);
         Ok(())
     }

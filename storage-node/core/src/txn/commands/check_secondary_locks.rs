@@ -10,7 +10,8 @@ use crate::mvcc::errors::lock_info;
 use crate::mvcc::key_reader::{KeyReader, TxnStatus};
 use crate::mvcc::keys;
 use crate::planted::{self, Planted};
-use crate::request::read_result::ReadError;
+use crate::request::read_result::{ReadError, ResponseSize};
+use prost::Message;
 use yadkv_engine::Snapshot;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::{CheckSecondaryLocksRequest, CheckSecondaryLocksResponse};
@@ -20,6 +21,7 @@ use yadkv_proto::ts::Ts;
 pub(super) fn evaluate(
     request: &CheckSecondaryLocksRequest,
     snapshot: &dyn Snapshot,
+    mut size: ResponseSize<'_>,
 ) -> Result<WriteResult, ReadError> {
     let start_ts = Ts(request.start_version);
     check_start_ts(start_ts)?;
@@ -31,7 +33,10 @@ pub(super) fn evaluate(
         let reader = KeyReader::new(snapshot, &key);
         let own = reader.lock()?.filter(|lock| Ts(lock.start_ts) == start_ts);
         match own {
-            Some(lock) if lock.kind() != LockKind::Pessimistic => locks.push((key, user_key, lock)),
+            Some(lock) if lock.kind() != LockKind::Pessimistic => {
+                size.add(lock.encoded_len())?;
+                locks.push((key, user_key, lock));
+            }
             // A pessimistic lock means that the prewrite has not arrived.
             own => {
                 let status = reader.txn_status(start_ts)?;

@@ -24,6 +24,7 @@ pub mod region_locks;
 pub mod resolve_lock;
 pub mod rollback;
 
+use crate::config::ENTRY_BYTES_LIMIT;
 use crate::mvcc::errors::abort;
 use crate::mvcc::format::{
     Commit, Content, SHORT_VALUE_MAX, TxnRecord, Version, expiry, versioned,
@@ -33,13 +34,15 @@ use crate::mvcc::keys;
 use crate::planted::{self, Planted};
 use crate::region::resolver_queue::DeferredLock;
 use crate::request::describe;
-use crate::request::read_result::{Invalid, ReadError};
+use crate::request::read_result::{Invalid, ReadError, ResponseSize};
+use crate::request::responder::Caller;
 use bytes::Bytes;
 use prost::Message;
 use yadkv_engine::{Error, Snapshot};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{Context, KeyError, Mutation, Op};
+use yadkv_proto::limits::ENTRY_OVERHEAD_BYTES;
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{TransactFamily, TransactRow};
@@ -58,7 +61,7 @@ pub struct WriteResult {
 impl WriteResult {
     fn new(rows: Rows, response: StoreResponse) -> Self {
         Self {
-            rows: rows.0,
+            rows: rows.rows,
             response,
             deferred: Vec::new(),
         }
@@ -172,7 +175,9 @@ pub fn evaluate(
     snapshot: &dyn Snapshot,
     region: &KeyRange,
     min_commit_ts: Option<Ts>,
+    caller: &dyn Caller,
 ) -> Result<WriteResult, ReadError> {
+    let size = ResponseSize::new(caller);
     match request {
         StoreRequest::KvPrewrite(request) => prewrite::evaluate(request, snapshot, min_commit_ts),
         StoreRequest::KvCommit(request) => commit::evaluate(request, snapshot),
@@ -180,11 +185,11 @@ pub fn evaluate(
         StoreRequest::KvCleanup(request) => rollback::cleanup(request, snapshot),
         StoreRequest::KvCheckTxnStatus(request) => check_txn_status::evaluate(request, snapshot),
         StoreRequest::KvCheckSecondaryLocks(request) => {
-            check_secondary_locks::evaluate(request, snapshot)
+            check_secondary_locks::evaluate(request, snapshot, size)
         }
         StoreRequest::KvTxnHeartBeat(request) => check_txn_status::heartbeat(request, snapshot),
         StoreRequest::KvResolveLock(request) => resolve_lock::evaluate(request, snapshot, region),
-        StoreRequest::KvPessimisticLock(request) => pessimistic::evaluate(request, snapshot),
+        StoreRequest::KvPessimisticLock(request) => pessimistic::evaluate(request, snapshot, size),
         StoreRequest::KvPessimisticRollback(request) => pessimistic::roll_back(request, snapshot),
         StoreRequest::Sweep(request) => gc::evaluate(request, snapshot),
         other => Err(Invalid(format!("{} is not a transactional command", other.name())).into()),
@@ -203,11 +208,14 @@ fn check_start_ts(start_ts: Ts) -> Result<(), Invalid> {
 
 /// A buffer for the MVCC writes of one command.
 #[derive(Default)]
-struct Rows(Vec<TransactRow>);
+struct Rows {
+    rows: Vec<TransactRow>,
+    lock_bytes: usize,
+}
 
 impl Rows {
     fn change(&mut self, family: TransactFamily, key: Bytes, value: Option<Bytes>) {
-        self.0.push(TransactRow {
+        self.rows.push(TransactRow {
             family: family as i32,
             key,
             value,
@@ -215,9 +223,19 @@ impl Rows {
         });
     }
 
-    fn lock(&mut self, key: &Bytes, lock: &LockRecord) {
-        let stored = lock.encode_to_vec().into();
+    /// Each lock repeats the primary key, so the locks can be a thousand times as large as their request. This fails once
+    /// they fit no Raft entry, and so before they fill the memory.
+    fn lock(&mut self, key: &Bytes, lock: &LockRecord) -> Result<(), Invalid> {
+        let stored = Bytes::from(lock.encode_to_vec());
+        self.lock_bytes += stored.len();
+        if self.lock_bytes > ENTRY_BYTES_LIMIT + ENTRY_OVERHEAD_BYTES {
+            return Err(Invalid(
+                "the locks do not fit into a Raft entry: send fewer keys per request, or use a shorter primary key"
+                    .into(),
+            ));
+        }
         self.change(TransactFamily::Locks, key.clone(), Some(stored));
+        Ok(())
     }
 
     fn unlock(&mut self, key: &Bytes) {
@@ -230,7 +248,7 @@ impl Rows {
 
     /// Writes a version that watches see as a change.
     fn put_new_version(&mut self, key: Bytes, version: &Version) {
-        self.0.push(TransactRow {
+        self.rows.push(TransactRow {
             family: TransactFamily::States as i32,
             key,
             value: Some(version.encode()),

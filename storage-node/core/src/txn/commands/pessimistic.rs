@@ -16,7 +16,7 @@ use crate::mvcc::key_reader::{KeyReader, TxnStatus};
 use crate::mvcc::keys;
 use crate::planted::{self, Planted};
 use crate::region::layout::FORMAT;
-use crate::request::read_result::{Invalid, ReadError};
+use crate::request::read_result::{Invalid, ReadError, ResponseSize};
 use bytes::Bytes;
 use std::time::Duration;
 use yadkv_engine::Snapshot;
@@ -78,6 +78,7 @@ pub fn reads_keys(request: &PessimisticLockRequest) -> bool {
 pub(super) fn evaluate(
     request: &PessimisticLockRequest,
     snapshot: &dyn Snapshot,
+    mut size: ResponseSize<'_>,
 ) -> Result<WriteResult, ReadError> {
     let mut rows = Rows::default();
     let mut response = PessimisticLockResponse::default();
@@ -88,7 +89,10 @@ pub(super) fn evaluate(
             Err(error) => return Ok(WriteResult::unchanged(failure(request, error))),
         };
         if let Some(lock) = &granted.lock {
-            rows.lock(&key, lock);
+            rows.lock(&key, lock)?;
+        }
+        if request.return_values {
+            size.add(granted.value.as_ref().map_or(0, Bytes::len))?;
         }
         granted.add_to_response(request, &mut response);
     }

@@ -34,8 +34,9 @@ use crate::planted::{self, Planted};
 use crate::region::layout::FORMAT;
 use crate::request::read_result::{Invalid, ReadError};
 use bytes::Bytes;
-use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use prost::Message;
+use std::cell::{LazyCell, OnceCell};
+use std::collections::{BTreeMap, BTreeSet};
 use yadkv_engine::Snapshot;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::prewrite_request::PessimisticAction;
@@ -48,6 +49,8 @@ use yadkv_proto::ts::Ts;
 
 /// The key limit of a blind write, which is that of the SDK's 1PC.
 const BLIND_KEYS_MAX: usize = 256;
+/// The size from which a response lists no further lock.
+const REPORTED_LOCK_BYTES_MAX: usize = 1 << 20;
 
 /// Validates the request and returns its stored keys.
 pub(super) fn keys(request: &PrewriteRequest) -> Result<Vec<Bytes>, Invalid> {
@@ -249,6 +252,7 @@ pub(super) fn evaluate(
     }
     let mut rows = Rows::default();
     let mut latest = None;
+    let secondaries = LazyCell::new(|| BTreeSet::from_iter(&request.secondaries));
     for PlannedMutation {
         key,
         mutation,
@@ -265,9 +269,10 @@ pub(super) fn evaluate(
                 continue;
             }
             Step::Checked
-                if matches!(mode, CommitMode::AsyncCommit(_)) && is_listed(request, mutation) =>
+                if matches!(mode, CommitMode::AsyncCommit(_))
+                    && is_listed(request, &secondaries, mutation) =>
             {
-                rows.lock(&key, &existence_lock(request, mutation));
+                rows.lock(&key, &existence_lock(request, mutation))?;
                 continue;
             }
             Step::Checked | Step::Committed(_) => continue,
@@ -293,7 +298,7 @@ pub(super) fn evaluate(
                 }
                 rows.write_commit(&key, &reader, lock, commit_ts)?;
             }
-            CommitMode::AsyncCommit(_) | CommitMode::TwoPc => rows.lock(&key, &lock),
+            CommitMode::AsyncCommit(_) | CommitMode::TwoPc => rows.lock(&key, &lock)?,
         }
     }
     let response = match mode {
@@ -346,9 +351,12 @@ pub fn earliest_commit(request: &PrewriteRequest) -> Ts {
 ///
 /// Only the primary's request is sure to carry the list. The Rust client 0.4 is the one that sets
 /// no bound on the commit timestamp.
-fn is_listed(request: &PrewriteRequest, mutation: &Mutation) -> bool {
-    (cannot_fall_back(request) && request.min_commit_ts == 0)
-        || request.secondaries.contains(&mutation.key)
+fn is_listed(
+    request: &PrewriteRequest,
+    secondaries: &BTreeSet<&Bytes>,
+    mutation: &Mutation,
+) -> bool {
+    (cannot_fall_back(request) && request.min_commit_ts == 0) || secondaries.contains(&mutation.key)
 }
 
 /// The lock for a listed `CheckNotExists` key. It does not raise the commit timestamp, so a
@@ -366,6 +374,7 @@ fn steps<'a>(
 ) -> Result<Result<Vec<PlannedMutation<'a>>, Vec<KeyError>>, ReadError> {
     let mut steps = Vec::with_capacity(request.mutations.len());
     let mut locks = Vec::new();
+    let mut lock_bytes = 0;
     let mut failed_check = None;
     let mut failed_assertion = None;
     let mut expected_locks = BTreeMap::new();
@@ -398,8 +407,14 @@ fn steps<'a>(
                 step,
                 latest,
             }),
-            // Report all blocking locks together, so that the client can resolve them in one batch.
-            Err(error) if error.locked.is_some() => locks.push(error),
+            // Report the blocking locks together, so that the client can resolve them in one batch. It meets those that
+            // do not fit with its next attempt.
+            Err(error) if error.locked.is_some() => {
+                if lock_bytes < REPORTED_LOCK_BYTES_MAX {
+                    lock_bytes += error.encoded_len();
+                    locks.push(error);
+                }
+            }
             // Clients report a failed assertion as corrupt data. A conflict on another key may be
             // the real cause.
             Err(error) if error.assertion_failed.is_some() => {

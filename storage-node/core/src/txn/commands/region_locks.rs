@@ -4,6 +4,9 @@
 //!
 //! Each page of [`PAGE`] locks runs as an ordinary command with explicit keys. The response follows
 //! the last page, because the client then treats the region as clean.
+//!
+//! A page begins where the last one has ended, because passing the earlier locks and their tombstones again would cost n².
+//! A page may leave locks behind, so only a search of the whole region ends the command.
 
 use super::{pessimistic, resolve_lock};
 use crate::mvcc::format;
@@ -43,10 +46,12 @@ pub fn final_response(request: &StoreRequest) -> Option<StoreResponse> {
     }
 }
 
-/// Returns the request for the next page of locks, or `None` if no lock is left.
+/// Returns the request for the next page of locks, or `None` if no lock is left. `last` is the stored key at which the
+/// last page has ended.
 pub fn next_page(
     request: &StoreRequest,
     range: &KeyRange,
+    last: &mut Option<Bytes>,
     snapshot: &dyn Snapshot,
     tenant: Option<&Tenant>,
 ) -> Result<Option<StoreRequest>, ReadError> {
@@ -61,7 +66,7 @@ pub fn next_page(
     let next: StoreRequest = match request {
         StoreRequest::KvResolveLock(resolve) => {
             let statuses = resolve_lock::claimed_statuses(resolve);
-            let keys = page(range, snapshot, |key, lock| {
+            let keys = page(range, last, snapshot, |key, lock| {
                 statuses.contains_key(&Ts(lock.start_ts)) && is_covered(key, lock)
             })?;
             if keys.is_empty() {
@@ -82,7 +87,7 @@ pub fn next_page(
             .into()
         }
         StoreRequest::KvPessimisticRollback(rollback) => {
-            let keys = page(range, snapshot, |key, lock| {
+            let keys = page(range, last, snapshot, |key, lock| {
                 pessimistic::is_released_by(rollback, lock) && is_covered(key, lock)
             })?;
             if keys.is_empty() {
@@ -101,6 +106,24 @@ pub fn next_page(
 
 /// Returns the client keys of the next page of wanted locks.
 fn page(
+    range: &KeyRange,
+    last: &mut Option<Bytes>,
+    snapshot: &dyn Snapshot,
+    wanted: impl Fn(&[u8], &LockRecord) -> bool,
+) -> Result<Vec<Bytes>, ReadError> {
+    let mut found = Vec::new();
+    if let Some(start) = last.take().filter(|last| range.contains(last)) {
+        found = search(&KeyRange::new(start, range.end.clone()), snapshot, &wanted)?;
+    }
+    if found.is_empty() {
+        found = search(range, snapshot, &wanted)?;
+    }
+    *last = found.last().map(|key| codec::encode(key));
+    Ok(found)
+}
+
+/// Returns the client keys of the first wanted locks in a range.
+fn search(
     range: &KeyRange,
     snapshot: &dyn Snapshot,
     wanted: impl Fn(&[u8], &LockRecord) -> bool,

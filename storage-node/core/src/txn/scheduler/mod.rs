@@ -181,6 +181,8 @@ pub struct TxnCommand {
     awaited_key: Option<Bytes>,
     /// Set once the command has not fitted into a group, so that it gets to head one of its own.
     is_oversized: bool,
+    /// The stored key at which the last page of a region-wide command has ended.
+    page_end: Option<Bytes>,
 }
 
 /// The next step after an attempt to evaluate a command.
@@ -219,6 +221,7 @@ impl TxnCommand {
             locked: None,
             awaited_key: None,
             is_oversized: false,
+            page_end: None,
         }
     }
 
@@ -414,6 +417,7 @@ impl TxnCommand {
         let page = match region_locks::next_page(
             &self.request,
             self.view.range(),
+            &mut self.page_end,
             &*engine.snapshot(),
             self.responder.tenant(),
         ) {
@@ -432,7 +436,8 @@ impl TxnCommand {
         let placeholder = Responder::new(kind, Box::new(|_| {}));
         let whole = std::mem::replace(&mut self.responder, placeholder);
         let all = std::mem::replace(&mut self.request, page);
-        let rest = Box::new(Self::new(all, whole, arrival, view, scheduler));
+        let mut rest = Box::new(Self::new(all, whole, arrival, view, scheduler));
+        rest.page_end = self.page_end.take();
         self.responder = Responder::new(kind, Box::new(AfterPage { rest, clean }));
         self.evaluate(engine)
     }

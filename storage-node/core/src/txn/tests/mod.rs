@@ -3,6 +3,7 @@
 mod async_commit_and_pessimistic;
 mod basic;
 mod gc;
+mod large_requests;
 mod randomized;
 mod read_cost;
 
@@ -32,6 +33,10 @@ struct Fixture {
 
 fn key(name: u8) -> Bytes {
     Bytes::from(vec![b'x', 0, 0, 0, name])
+}
+
+fn numbered(number: usize) -> Bytes {
+    format!("x\0\0\0{number:06}").into()
 }
 
 fn context() -> Option<Box<Context>> {
@@ -65,6 +70,7 @@ impl Fixture {
             &*self.engine.snapshot(),
             self.region.range(),
             min_commit_ts.map(Ts),
+            &|_| {},
         );
         let result = result.map_err(|error| error.to_string())?;
         let mut batch = WriteBatch::new();

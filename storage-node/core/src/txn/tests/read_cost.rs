@@ -372,3 +372,42 @@ fn repeated_scans_skip_deleted_keys_but_find_them_in_the_past_and_once_they_are_
         assert_eq!(scan(75, reverse).0, 1);
     }
 }
+
+#[test]
+fn resolving_a_region_continues_behind_its_last_page_and_leaves_no_lock() {
+    const KEYS: usize = 2048;
+    let fixture = Fixture::new();
+    for (start, first) in [(10, 0), (20, KEYS)] {
+        let mutations = (first..first + KEYS).map(|number| Mutation {
+            key: numbered(number),
+            ..Default::default()
+        });
+        assert_eq!(fixture.prewrite(start, 0, mutations.collect()), []);
+    }
+    let all = StoreRequest::from(ResolveLockRequest {
+        context: context(),
+        start_version: 20,
+        ..Default::default()
+    });
+    let mut last = None;
+    let mut scanned = 0;
+    let mut resolved = 0;
+    for number in 0.. {
+        let snapshot = ColdSnapshot::new(&fixture);
+        let range = fixture.region.range();
+        let page = commands::region_locks::next_page(&all, range, &mut last, &snapshot, None);
+        scanned += snapshot.scanned.get();
+        drop(snapshot);
+        let Some(StoreRequest::KvResolveLock(mut page)) = page.expect("valid locks") else {
+            break;
+        };
+        // The first page leaves a lock behind, as it does with one for the store's resolver.
+        if number == 0 {
+            page.keys.remove(0);
+        }
+        resolved += page.keys.len();
+        fixture.execute(page).expect("a valid request");
+    }
+    assert_eq!(resolved, KEYS);
+    assert!(scanned <= 4 * KEYS + 1, "{scanned} rows");
+}

@@ -80,7 +80,8 @@ impl Group {
             &overlaid
         };
         let range = self.view.range();
-        let mut result = commands::evaluate(&command.request, snapshot, range, earliest);
+        let caller = command.responder.caller().unwrap_or(&|_| {});
+        let mut result = commands::evaluate(&command.request, snapshot, range, earliest, caller);
         if let Ok(found) = &result {
             match self.bounds.reach(&command.request, found, earliest) {
                 Reach::Reached => {}
@@ -90,7 +91,8 @@ impl Group {
                     if let StoreRequest::KvPrewrite(prewrite) = &mut command.request {
                         prewrite.overwrites_until = 0;
                     }
-                    result = commands::evaluate(&command.request, snapshot, range, earliest);
+                    result =
+                        commands::evaluate(&command.request, snapshot, range, earliest, caller);
                 }
             }
         }
