@@ -38,6 +38,7 @@ use yadkv_metrics::MetricRegistry;
 use yadkv_placement_core::{Config as CoreConfig, ConfigError, Fatal, Member};
 use yadkv_proto::etcdserverpb::cluster_server::ClusterServer;
 use yadkv_proto::etcdserverpb::kv_server::KvServer;
+use yadkv_proto::grpc::CANCELLED_STREAMS_MAX;
 use yadkv_proto::keyspacepb::keyspace_server::KeyspaceServer;
 use yadkv_proto::pdpb::pd_server::PdServer;
 use yadkv_proto::yadkvpb::placement_server::PlacementServer;
@@ -47,6 +48,9 @@ use yadkv_tls::{LoadError, Protocol, Tls};
 /// The size limit of a request, such as a Raft frame or a large batch of keys. tonic rejects larger
 /// and malformed messages.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
+/// The open calls of one connection. Further ones wait in the client. Each call is a task, and the runtime serves those in
+/// order, so thousands would hold up Raft's messages until the leader is deposed.
+const STREAMS_MAX: u32 = 128;
 /// The time allowed for a leader transfer during graceful shutdown.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time allowed for requests in flight during shutdown.
@@ -397,6 +401,8 @@ async fn serve(
     let router = router(routes, http::routes(http).merge(more), guard, gate);
     let serving = Server::builder()
         .accept_http1(true)
+        .max_concurrent_streams(STREAMS_MAX)
+        .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))
         .add_routes(Routes::from(router))
         .serve_with_incoming_shutdown(
             tls.incoming(listener, Protocol::Both).into_stream(),

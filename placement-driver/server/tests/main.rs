@@ -7,4 +7,5 @@ mod http;
 mod invalid_input;
 mod lost_directory;
 mod membership;
+mod overload;
 mod support;

@@ -18,6 +18,9 @@ use tonic_prost::ProstDecoder;
 pub const STREAM_WINDOW: u32 = 4 << 20;
 /// A store's flow-control window per connection, in bytes.
 pub const CONNECTION_WINDOW: u32 = 16 << 20;
+/// The calls that a client may cancel before the server has seen them, as it does while the server is behind. One more
+/// closes the connection, and so fails all its other calls.
+pub const CANCELLED_STREAMS_MAX: usize = 10_000;
 /// The maximum HTTP/2 frame size. Each frame costs the sender a system call, and the default is
 /// only 16 KiB.
 pub const PIECE: u32 = 256 << 10;

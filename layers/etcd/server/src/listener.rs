@@ -11,12 +11,11 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use yadkv_fair::Reservation;
+use yadkv_proto::grpc::CANCELLED_STREAMS_MAX;
 use yadkv_tls::{Connection, Incoming};
 
 /// The open calls of one connection. Further ones wait in the client.
 const STREAMS_MAX: u32 = 65_536;
-/// The calls that a client may cancel before the front has seen them. One more closes the connection.
-const CANCELLED_STREAMS_MAX: usize = 10_000;
 /// Flow control for requests. The larger window keeps a few stalled streams from blocking their connection.
 const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 32 << 20;

@@ -15,7 +15,7 @@ use yadkv_proto::keyspacepb::{
     WatchKeyspacesResponse,
 };
 
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn watch(
     service: &Service,
@@ -53,7 +53,7 @@ pub(super) fn watch(
                 return;
             }
             tokio::select! {
-                () = sleep(RETRY_INTERVAL) => {}
+                () = sleep(POLL_INTERVAL) => {}
                 () = responses.closed() => return,
                 () = stop.cancelled() => break Status::unavailable("PD is shutting down"),
             }

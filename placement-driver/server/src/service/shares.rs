@@ -26,7 +26,7 @@ const COUNT_MAX: u32 = Ts::PER_MS as u32;
 const QUEUED_MAX: usize = 8192;
 /// The amount of a request in the budget. It is too large to be granted beyond the budget.
 const REQUEST_AMOUNT: usize = 16 << 10;
-/// A scan counts as one more request for each such number of regions that it may return, up to [`SCAN_REQUESTS_MAX`].
+/// A lookup counts as one more request for each such number of regions that it may visit, up to [`SCAN_REQUESTS_MAX`].
 const REGIONS_PER_REQUEST: usize = 8;
 const SCAN_REQUESTS_MAX: usize = QUEUED_MAX / 2;
 
@@ -45,14 +45,17 @@ impl Default for Shares {
 }
 
 fn amount_of(request: &PdRequest) -> usize {
-    let limit = match request {
-        PdRequest::ScanRegions(scan) => scan.limit,
-        PdRequest::BatchScanRegions(scan) => scan.limit,
-        _ => return REQUEST_AMOUNT,
+    let of_limit = |limit: i32| {
+        let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
+        limit.unwrap_or(usize::MAX)
     };
-    let regions = usize::try_from(limit).ok().filter(|limit| *limit > 0);
-    let requests = 1 + regions.unwrap_or(usize::MAX) / REGIONS_PER_REQUEST;
-    requests.min(SCAN_REQUESTS_MAX) * REQUEST_AMOUNT
+    let regions = match request {
+        PdRequest::ScanRegions(scan) => of_limit(scan.limit),
+        PdRequest::BatchScanRegions(scan) => of_limit(scan.limit).max(scan.ranges.len()),
+        PdRequest::QueryRegion(query) => query.keys.len() + query.prev_keys.len() + query.ids.len(),
+        _ => 0,
+    };
+    (1 + regions / REGIONS_PER_REQUEST).min(SCAN_REQUESTS_MAX) * REQUEST_AMOUNT
 }
 
 struct Share {

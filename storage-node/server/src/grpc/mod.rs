@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use yadkv_proto::grpc::{CONNECTION_WINDOW, PIECE, STREAM_WINDOW};
+use yadkv_proto::grpc::{CANCELLED_STREAMS_MAX, CONNECTION_WINDOW, PIECE, STREAM_WINDOW};
 
 /// The idle time before a ping, and the time after which an unanswered ping closes the connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -94,6 +94,7 @@ async fn serve_one(
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(PIECE)
         .max_concurrent_streams(STREAMS_MAX)
+        .max_pending_accept_reset_streams(CANCELLED_STREAMS_MAX)
         .max_header_list_size(HEADERS_BYTES_MAX)
         .max_send_buffer_size(UNSENT_BYTES_MAX)
         // The limit applies to a connection's whole lifetime, which may be months.

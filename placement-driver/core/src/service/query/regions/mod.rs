@@ -25,6 +25,9 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::Region;
 use yadkv_proto::pdpb::{self, ErrorType, ResponseHeader};
 
+/// The keys, ids or ranges of one request, during which the member handles no Raft message. TiKV's clients send at most 10,000.
+const LOOKUPS_MAX: usize = 16_384;
+
 pub fn by_key(ctx: &QueryContext<'_>, request: &pdpb::GetRegionRequest) -> pdpb::GetRegionResponse {
     let map = VisibleMap::of(ctx.cluster, request.header.as_ref());
     one(ctx, map.by_key(&request.region_key))
@@ -67,7 +70,7 @@ pub fn scan(
     response
 }
 
-/// Returns the regions of several ranges, in request order. A region that spans two consecutive
+/// Returns the regions of several ranges, which must ascend. A region that spans two consecutive
 /// ranges appears once.
 pub fn batch_scan(
     ctx: &QueryContext<'_>,
@@ -77,6 +80,16 @@ pub fn batch_scan(
         header: header(ctx),
         ..Default::default()
     };
+    if request.ranges.len() > LOOKUPS_MAX {
+        response.header = too_many_lookups(ctx);
+        return response;
+    }
+    // Otherwise each range could return every region again.
+    if !do_ranges_ascend(&request.ranges) {
+        let reason = "invalid key range, ranges overlapped: sort and join them";
+        response.header = ctx.error(ErrorType::Unknown, reason);
+        return response;
+    }
     let limit = limit(request.limit);
     let map = VisibleMap::of(ctx.cluster, request.header.as_ref());
     let mut last = 0;
@@ -105,6 +118,10 @@ pub fn query(
         header: header(ctx),
         ..Default::default()
     };
+    if request.keys.len() + request.prev_keys.len() + request.ids.len() > LOOKUPS_MAX {
+        response.header = too_many_lookups(ctx);
+        return response;
+    }
     let mut found: Vec<Arc<Region>> = Vec::new();
     for key in &request.keys {
         let region = map.by_key(key);
@@ -132,6 +149,18 @@ pub fn query(
         response.regions_by_id.insert(region.id, result);
     }
     response
+}
+
+fn do_ranges_ascend(ranges: &[pdpb::KeyRange]) -> bool {
+    ranges.windows(2).all(|two| {
+        let end = &two[0].end_key;
+        !end.is_empty() && two[0].start_key <= *end && *end <= two[1].start_key
+    })
+}
+
+fn too_many_lookups(ctx: &QueryContext<'_>) -> Option<ResponseHeader> {
+    let reason = format!("a request may look up {LOOKUPS_MAX} keys, ids or ranges: send several");
+    ctx.error(ErrorType::Unknown, reason)
 }
 
 fn limit(limit: i32) -> usize {

@@ -191,6 +191,23 @@ fn batch_lookups_keep_request_order() {
 }
 
 #[test]
+fn one_request_looks_up_no_region_without_bound() {
+    with_context(|ctx| {
+        let refusal = |header: Option<ResponseHeader>| header.unwrap().error.unwrap().message;
+        let request = pdpb::BatchScanRegionsRequest {
+            ranges: vec![pdpb::KeyRange::default(); 2],
+            ..Default::default()
+        };
+        assert!(refusal(batch_scan(ctx, &request).header).contains("ranges overlapped"));
+        let request = pdpb::QueryRegionRequest {
+            ids: vec![1; LOOKUPS_MAX + 1],
+            ..Default::default()
+        };
+        assert!(refusal(query(ctx, &request).header).contains("send several"));
+    });
+}
+
+#[test]
 fn lookups_fail_before_bootstrap() {
     let (cluster, reports) = (Cluster::default(), Reports::new(Moment(0)));
     let ctx = QueryContext {
