@@ -13,7 +13,6 @@ use crate::runtime::CallError;
 use futures::future::{Either, select};
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use yadkv_proto::api::{GetRegionById, StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::{CommandPri, Context};
@@ -87,7 +86,7 @@ impl Router {
         let attempt_timeout = budget.attempt().map_err(Failure::Final)?;
         let mut timeout = attempt_timeout;
         // TiKV gives some of these fields another meaning, and does not drop what has waited too long.
-        if self.has_deadlines.load(Ordering::Relaxed) {
+        if self.writers.has_seen_yadkv() {
             if self.runtime.detects_lost_calls() {
                 timeout = timeout.max(budget.time_for_attempt());
             }

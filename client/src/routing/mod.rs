@@ -29,7 +29,6 @@ use pd::PdClient;
 use retry::{Effect, Failure, Retry, RetryBudget, Wait};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use throttle::Throttle;
 use writers::Writers;
 use yadkv_proto::access::MAINTENANCE;
@@ -76,14 +75,14 @@ pub(crate) struct Router {
     pub(crate) when_full: WhenFull,
     /// True if its requests keep something alive, and so go before the client's others.
     pub(crate) is_urgent: bool,
-    /// True once a lookup has shown that the stores are yadkv's.
-    has_deadlines: AtomicBool,
     throttle: Throttle,
     leader_checks: Vec<futures::lock::Mutex<attempt::LeaderChecks>>,
     regions: Mutex<RegionCache>,
     /// Addresses of stores by id.
     stores: Mutex<BTreeMap<u64, Arc<str>>>,
     lookup_locks: Vec<futures::lock::Mutex<()>>,
+    /// Let the calls that miss a store's address together share one request to PD.
+    address_locks: Vec<futures::lock::Mutex<()>>,
     latencies: Mutex<stale::Latencies>,
     pub(crate) writers: Arc<Writers>,
     /// The last one that a watch has asked for. It is locked during the request.
@@ -134,8 +133,8 @@ impl Router {
             throttle: Throttle::new(options.attempt_timeout),
             options,
             is_urgent: false,
-            has_deadlines: AtomicBool::new(false),
             leader_checks: Vec::from_iter((0..LOOKUP_LOCKS).map(|_| Default::default())),
+            address_locks: Vec::from_iter((0..LOOKUP_LOCKS).map(|_| Default::default())),
             source: "",
             when_full: WhenFull::Wait,
             stores: Mutex::new(BTreeMap::new()),
@@ -292,7 +291,6 @@ impl Router {
                 }
                 let response = self.look_up(budget, target).await?;
                 if let Some(support) = response.write_ids {
-                    self.has_deadlines.store(true, Ordering::Relaxed);
                     let random = || self.runtime.random();
                     self.writers
                         .start(support.now_ms, self.runtime.now(), random);
@@ -423,6 +421,11 @@ impl Router {
         store_id: u64,
     ) -> BoxFuture<'a, Result<Option<Arc<str>>>> {
         Box::pin(async move {
+            let lock = &self.address_locks[store_id as usize % LOOKUP_LOCKS];
+            let _lookup = budget.wait_for(lock.lock()).await?;
+            if let Some(address) = self.stores.lock().get(&store_id) {
+                return Ok(Some(address.clone()));
+            }
             let answer: pd::PdResult<pdpb::GetStoreResponse> = self
                 .pd
                 .call(budget, |header| {

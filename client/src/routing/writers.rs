@@ -8,6 +8,7 @@
 
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use yadkv_proto::extensionpb::WriteId;
 use yadkv_proto::time::Moment;
@@ -17,7 +18,11 @@ const IDLE_MAX: usize = 65_536;
 
 /// The writers of one client.
 #[derive(Default)]
-pub(crate) struct Writers(Mutex<State>);
+pub(crate) struct Writers {
+    state: Mutex<State>,
+    /// Tells each request without the lock that the state has a clock.
+    has_seen_yadkv: AtomicBool,
+}
 
 #[derive(Default)]
 struct State {
@@ -45,24 +50,25 @@ impl Clock {
 impl Writers {
     /// Records that the stores understand ids, unless that is known. `ms` is PD's clock.
     pub(super) fn start(&self, ms: u64, now: Moment, random: impl FnOnce() -> u64) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if state.clock.is_none() {
             state.clock = Some(Clock { ms, at: now });
             // Two clients with the same writers would suppress each other's writes. The clocks keep them apart even
             // if an application's runtime has poor randomness.
             let clocks = [ms.to_le_bytes(), now.0.to_le_bytes()];
             state.next_writer = xxh3_64_with_seed(clocks.as_flattened(), random());
+            self.has_seen_yadkv.store(true, Ordering::Release);
         }
     }
 
     /// Returns whether a region lookup has shown that the cluster is one of yadkv, and not of TiKV.
     pub(crate) fn has_seen_yadkv(&self) -> bool {
-        self.0.lock().clock.is_some()
+        self.has_seen_yadkv.load(Ordering::Acquire)
     }
 
     /// Returns the id of a new write, or `None` if a store may not understand it.
     pub(super) fn ticket(self: &Arc<Self>, now: Moment, is_part: bool) -> Option<Ticket> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let issued_ms = state.clock?.ms_at(now);
         let writer = state.idle.pop().unwrap_or_else(|| {
             state.next_writer = state.next_writer.wrapping_add(1);
@@ -97,7 +103,7 @@ pub(super) struct Ticket {
 impl Ticket {
     /// Replaces the id with one of the time that a store has demanded, and sets the client's clock to it.
     pub(super) fn reissue(&mut self, issued_ms: u64, now: Moment) {
-        let mut state = self.loan.writers.0.lock();
+        let mut state = self.loan.writers.state.lock();
         state.clock = Some(Clock {
             ms: issued_ms,
             at: now,
@@ -117,7 +123,7 @@ struct Loan {
 
 impl Drop for Loan {
     fn drop(&mut self) {
-        let mut state = self.writers.0.lock();
+        let mut state = self.writers.state.lock();
         if state.idle.len() < IDLE_MAX {
             state.idle.push(self.writer);
         }

@@ -69,10 +69,17 @@ impl Clients {
                 .or_insert_with(|| self.connect(api))
                 .clone()
         };
-        let connected = connecting.await;
+        let connected = connecting.clone().await;
         // A name without a known id may mean another keyspace the next time.
         if connected.is_err() || (key.name.is_some() && key.id.is_none()) {
-            self.by_keyspace.lock().remove(&key);
+            // If each waiter removed whatever it finds, the watches that arrive meanwhile would share no attempt.
+            let mut clients = self.by_keyspace.lock();
+            if clients
+                .get(&key)
+                .is_some_and(|kept| kept.ptr_eq(&connecting))
+            {
+                clients.remove(&key);
+            }
         }
         connected
     }

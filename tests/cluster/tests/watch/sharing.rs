@@ -12,9 +12,20 @@ use yadkv_proto::watchpb::watch_client::WatchClient;
 use yadkv_test_kit::poll::wait_for;
 use yadkv_test_kit::regions::connect;
 use yadkv_test_kit::watch::next;
-use yadkv_test_kit::{Cluster, random_value};
+use yadkv_test_kit::{Cluster, http, random_value};
 
 const WATCHERS: usize = 20;
+
+/// Returns the number of times that PD's members have served a method.
+fn pd_calls(cluster: &Cluster, call: &str) -> u64 {
+    let name = format!("yadkv_pd_request_seconds_count{{call=\"{call}\"}} ");
+    let of_member = |address: &String| {
+        let (_, metrics) = http::page(address, "/metrics").unwrap();
+        let count = metrics.lines().find_map(|line| line.strip_prefix(&name));
+        count.map_or(0, |count| count.parse().unwrap())
+    };
+    cluster.endpoints.iter().map(of_member).sum()
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn twenty_caches_share_the_changes_during_their_snapshots() {
@@ -111,6 +122,13 @@ async fn a_small_store_serves_two_thousand_idle_watches_over_grpc() {
             assert_eq!(event.key, numbered(number));
         });
     join_all(reading).await;
+    for call in ["GetStore", "LoadKeyspace"] {
+        let served = pd_calls(&cluster, call);
+        assert!(
+            (1..200).contains(&served),
+            "PD has served {call} {served} times"
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
