@@ -8,14 +8,14 @@ use std::time::Duration;
 use yadkv_etcd_core::proto::etcdserverpb::request_op::Request;
 use yadkv_etcd_core::proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, LeaseRevokeRequest, LeaseRevokeResponse,
-    RangeRequest, WatchCreateRequest,
+    RangeRequest, RangeResponse, WatchCreateRequest,
 };
 use yadkv_test_kit::Cluster;
 use yadkv_test_kit::doctor::Diagnosis;
 use yadkv_test_kit::etcd::{self, Etcd};
 use yadkv_test_kit::eventually;
 use yadkv_test_kit::fronts::Fronts;
-use yadkv_test_kit::poll::TIMEOUT;
+use yadkv_test_kit::poll::{TIMEOUT, wait_for};
 use yadkv_test_kit::process::{cpu_seconds, resident_mib};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,6 +52,40 @@ async fn a_renewal_does_not_wait_behind_large_writes() {
             tokio::time::sleep(Duration::from_secs(1)).await;
             join_all(writers).await
         } => unreachable!("the writers never end"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ranges_that_cannot_start_in_half_of_their_timeout_are_refused() {
+    const KEYS: usize = 4000;
+    let cluster = CLUSTER.get();
+    let fronts = Fronts::start(&cluster, 1);
+    let etcd = Etcd::of(&fronts, 0);
+    etcd.fill(KEYS, 0).await;
+    let hasty = etcd.with_timeout(Duration::from_millis(400));
+    // A count takes the front long, and the client no time.
+    let request = RangeRequest {
+        key: etcd::ALL,
+        range_end: etcd::ALL,
+        count_only: true,
+        ..Default::default()
+    };
+    let count = async |etcd: &Etcd| {
+        let response = etcd.call::<RangeResponse>("/etcdserverpb.KV/Range", request.clone());
+        response.await.map(|response| response.count as usize)
+    };
+    let mut calls = 64;
+    let refusal = wait_for("a burst is served in part", async || {
+        calls = (2 * calls).min(8192);
+        let results = join_all((0..calls).map(|_| count(&hasty))).await;
+        results.iter().flatten().find(|count| **count == KEYS)?;
+        let mut errors = results.into_iter().filter_map(Result::err);
+        errors.find(|error| error.code() == tonic::Code::ResourceExhausted)
+    })
+    .await;
+    assert_eq!(refusal.message(), "etcdserver: too many requests");
+    for patient in join_all((0..calls).map(|_| count(&etcd))).await {
+        assert_eq!(patient.unwrap(), KEYS);
     }
 }
 

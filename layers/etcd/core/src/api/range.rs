@@ -12,8 +12,11 @@ use crate::proto::etcdserverpb::{
     RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader,
 };
 use crate::state::State;
+use crate::tasks::within;
 use futures::stream::{self, BoxStream, StreamExt};
 use yadkv_client::Timestamp;
+use yadkv_fair::Resource;
+use yadkv_proto::overload::PATIENCE_DIVISOR;
 
 /// The keys that a walk visits before it lets the next batch be applied.
 const VISITS_PER_LOCK: usize = 4096;
@@ -47,6 +50,7 @@ impl Front {
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
         validate::range(&request)?;
         self.catch_up_for(&request).await?;
+        self.admit(&request).await?;
         let mut restarts = 0;
         let mut walk = loop {
             let mut walk = self.begin_walk(request.clone())?;
@@ -91,6 +95,7 @@ impl Front {
             return Err(Error::Unimplemented(reason));
         }
         self.catch_up_for(&request).await?;
+        self.admit(&request).await?;
         let mut walk = self.begin_walk(request)?;
         // etcd accepts a sort target without an order. The first key is then known only at the end.
         if shape.is_in_key_order() {
@@ -120,6 +125,27 @@ impl Front {
             rights.check_keys(Access::Read, &request.key, &request.range_end)
         })
         .await
+    }
+
+    /// Lets a range wait for its turn, and refuses it once half of its timeout has passed here. It would otherwise wait
+    /// in the runtime's queue, where no connection has a share and the wait cannot end early.
+    async fn admit(&self, request: &RangeRequest) -> Result<()> {
+        // Refusing the read of one key would take as long as serving it.
+        if request.range_end.is_empty() {
+            return Ok(());
+        }
+        let turn = self.node.turns.take(&self.requester.client, 1);
+        // etcd's clients do not repeat a refused read, so one that states no timeout waits for as long as it takes.
+        let Some(timeout) = self.requester.timeout else {
+            turn.await;
+            return Ok(());
+        };
+        let patience = timeout / PATIENCE_DIVISOR;
+        if within(&*self.node.runtime, patience, turn).await.is_none() {
+            self.requester.client.note_held_back(Resource::Requests);
+            return Err(Error::TooManyRequests);
+        }
+        Ok(())
     }
 
     fn check_readable(&self, state: &State, selection: &Selection) -> Result<()> {
