@@ -33,6 +33,11 @@ impl Backoff {
         self.delay_from(Duration::ZERO, random)
     }
 
+    /// Returns the first delay, for an attempt that knows nothing of earlier ones.
+    pub fn once(mut self, random: u64) -> Duration {
+        self.delay(random)
+    }
+
     /// As [`Self::delay`], but starts from the time that a server has advised, if that is longer.
     pub fn delay_from(&mut self, advised: Duration, random: u64) -> Duration {
         let half = self.next.max(advised) / 2;

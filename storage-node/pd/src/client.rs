@@ -338,7 +338,11 @@ impl Pd {
     }
 
     pub(crate) fn back_off(&self, backoff: &mut Backoff) -> BoxFuture<'static, ()> {
-        self.sleep(backoff.delay(self.transport.random()))
+        self.sleep(self.delay(backoff))
+    }
+
+    pub(crate) fn delay(&self, backoff: &mut Backoff) -> Duration {
+        backoff.delay(self.transport.random())
     }
 
     pub(crate) fn sleep_until(&self, moment: Moment) -> BoxFuture<'static, ()> {

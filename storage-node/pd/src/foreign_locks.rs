@@ -19,8 +19,8 @@ use yadkv_storage_core::request::{describe, region_error, tenant};
 
 /// The longest time for resolving the locks of one request. It is below the clients' 2 s timeout.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// The pause before looking at a live transaction again.
-const BACKOFF: Duration = Duration::from_millis(20);
+/// The time between two looks at a live transaction. It does not grow, because the request waits for that to end.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The store, acting as a node.
 pub trait Node {
@@ -81,10 +81,10 @@ impl Blocked {
             if self.locks.is_empty() {
                 return (self.respond)(response);
             }
-            if node.now().after(BACKOFF) >= deadline {
+            if node.now().after(POLL_INTERVAL) >= deadline {
                 return self.reject();
             }
-            node.sleep(BACKOFF).await;
+            node.sleep(POLL_INTERVAL).await;
         }
     }
 }

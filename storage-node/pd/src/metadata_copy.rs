@@ -6,6 +6,7 @@ use futures::future::select;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::accesspb::{Demand, Usage};
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::recoverypb::{MetadataCopy, SyncMetadataRequest, SyncMetadataResponse};
 use yadkv_proto::storagepb::V1Owner;
 
@@ -13,8 +14,6 @@ use yadkv_proto::storagepb::V1Owner;
 pub const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while access control is in use, which bounds the delay of a revocation.
 const ACCESS_INTERVAL: Duration = Duration::from_millis(200);
-/// The interval while PD does not respond. A PD that has started waits for this request.
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps the copy and enforces its policy. The default methods suit a store without access control.
@@ -48,6 +47,7 @@ pub async fn run(store: &LocalStore, holder: &impl Holder) {
     let pd = &store.pd;
     let follow = async {
         holder.update_quotas(&[]);
+        let mut backoff = Backoff::USUAL;
         loop {
             let copy = holder.copy();
             let request = SyncMetadataRequest {
@@ -57,13 +57,17 @@ pub async fn run(store: &LocalStore, holder: &impl Holder) {
             // The store's heartbeats already log an unreachable PD.
             let response = pd.call::<SyncMetadataResponse>(request).await.ok();
             holder.set_reaches_pd(response.is_some());
-            let interval = if holder.is_access_in_use() {
+            let mut interval = if holder.is_access_in_use() {
                 ACCESS_INTERVAL
-            } else if response.is_none() {
-                RETRY_INTERVAL
             } else {
                 INTERVAL
             };
+            if response.is_some() {
+                backoff.reset();
+            } else {
+                // A PD that has started waits for this request.
+                interval = interval.min(pd.delay(&mut backoff));
+            }
             if let Some(mut response) = response {
                 // The store may have begun to serve while PD was unreachable.
                 store

@@ -14,7 +14,7 @@ use yadkv_admin_api::replica::{RaftState, Replicas};
 use yadkv_doctor::can_stop::{self, Blocker};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of stores that are asked at a time.
 const CONCURRENCY: usize = 32;
 /// The largest page that a store returns.
@@ -54,7 +54,7 @@ pub(super) async fn run(
             // PD may be restarting as well, and the last attempt reports it.
             Err(_) => {}
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     let listed = || blockers.iter().take(LISTED_MAX);
     let row = json!({

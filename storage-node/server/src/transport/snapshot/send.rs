@@ -37,9 +37,6 @@ const STALL_MAX: Duration = Duration::from_secs(600);
 /// share a link of 10 Mbit/s.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay before a failure is reported. Raft retries immediately, and the usual cause is a lack
-/// of slots.
-const FAILURE_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The state that all outgoing snapshots share.
 pub struct SendContext {
@@ -154,7 +151,8 @@ impl OutgoingSnapshots {
                         reason,
                         "snapshot not installed"
                     );
-                    tokio::time::sleep(FAILURE_BACKOFF).await;
+                    // Raft tries again as soon as it learns of the failure.
+                    tokio::time::sleep(Backoff::LONG.once(fastrand::u64(..))).await;
                 }
             }
             this.report(&task, sent.is_ok()).await;

@@ -27,12 +27,11 @@ use evaluation::{Evaluated, Evaluation, Leadership, Prepared};
 use std::time::Duration;
 use yadkv_client::{Timestamp, WhenFull};
 use yadkv_planted::{self as planted, Planted};
+use yadkv_proto::backoff::Backoff;
 use yadkv_proto::ts::Ts;
 
 /// An idle leader commits an empty batch after this time, which keeps the followers from taking over.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after the stores have refused a batch, because this front takes over from itself at once.
-const REFUSED_DELAY: Duration = Duration::from_millis(250);
 /// The time between the attempts to commit without the stores' reserve.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// A takeover and a restore together take longer than this, so a leader that has committed within it need not check for
@@ -119,7 +118,9 @@ async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
             }
             if matches!(error, AppendError::Refused(_)) {
                 tracing::error!(%error, "the stores have refused a batch");
-                node.runtime.sleep(REFUSED_DELAY).await;
+                // This front takes over from itself at once.
+                let delay = Backoff::LONG.once(node.runtime.random());
+                node.runtime.sleep(delay).await;
             }
             return Ok(error.to_string());
         }
