@@ -3,38 +3,34 @@
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt, StreamExt, stream};
+use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use tonic::transport::Channel;
 use yadkv_client::grpc::{GrpcRuntime, Tls};
 use yadkv_client::runtime::{CallError, Runtime};
 use yadkv_client::wrapper::Wrapper;
 use yadkv_client::{Client, Options, ScanOptions};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_test_kit::etcd::Etcd;
+use yadkv_test_kit::network::CLIENT;
 use yadkv_test_kit::process::resident_mib;
 use yadkv_test_kit::regions::connect;
-use yadkv_test_kit::{Cluster, random_value};
+use yadkv_test_kit::{Cluster, eventually, presplit_setting, random_value};
 
-/// 10 Mbit/s.
-const LINK_BYTES_PER_SECOND: f64 = 1_250_000.0;
-
-/// Reaches each store through a proxy or after a delay, and records the requests that no store has refused.
+/// Delays the stores' responses, and records the requests that no store has refused.
 struct Detour {
     inner: Arc<GrpcRuntime>,
-    proxies: BTreeMap<String, String>,
     delay: Duration,
     /// A request is in here from when it is sent, so an abandoned one counts too.
     sent: Arc<Mutex<BTreeMap<&'static str, usize>>>,
 }
 
 impl Detour {
-    fn new(proxies: BTreeMap<String, String>, delay: Duration) -> Arc<Self> {
+    fn new(delay: Duration) -> Arc<Self> {
         Arc::new(Self {
             inner: Arc::new(GrpcRuntime::new(Tls::off())),
-            proxies,
             delay,
             sent: Arc::default(),
         })
@@ -60,7 +56,6 @@ impl Wrapper for Detour {
         request: StoreRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
-        let address = self.proxies.get(address).map_or(address, |proxy| proxy);
         let (name, sent, delay) = (request.name(), self.sent.clone(), self.delay);
         *sent.lock().unwrap().entry(name).or_default() += 1;
         let call = self.inner.store(address, request, timeout);
@@ -76,48 +71,97 @@ impl Wrapper for Detour {
     }
 }
 
-/// Returns the address of a proxy that is as slow as the link in each direction.
-async fn slow_link(to: String) -> String {
-    async fn copy(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
-        let mut buffer = vec![0; 64 << 10];
-        while let Ok(bytes @ 1..) = from.read(&mut buffer).await
-            && to.write_all(&buffer[..bytes]).await.is_ok()
-        {
-            let seconds = bytes as f64 / LINK_BYTES_PER_SECOND;
-            tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
-        }
-    }
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            let (from_client, to_client) = client.into_split();
-            let (from_store, to_store) = TcpStream::connect(&to).await.unwrap().into_split();
-            tokio::spawn(copy(from_client, to_store));
-            tokio::spawn(copy(from_store, to_client));
-        }
-    });
-    address
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_value_and_an_import_cross_a_slow_link_once() {
+    const VALUE_BYTES: usize = 4 << 20;
+    const RECORDS: usize = 8000;
+    let cluster = Cluster::start_with_proxies(&["schedule.balance_leaders=false"]);
+    let network = cluster.network.clone().unwrap();
+    let raw = connect(&cluster).await.raw();
+    raw.put("large", "").await.unwrap();
+    network.slow_down(CLIENT);
+
+    let value = Bytes::from(random_value(1, VALUE_BYTES));
+    raw.put("large", value.clone()).await.unwrap();
+    assert!(raw.get("large").await.unwrap() == Some(value));
+    let carried = network.carried(CLIENT);
+    assert!(carried < 2 * VALUE_BYTES * 11 / 10, "{carried} bytes");
+
+    let line = |number| format!("record/{number:04}\t{number:01000}\n");
+    let records = String::from_iter((0..RECORDS).map(line));
+    let file = cluster.folder.path().join("records");
+    std::fs::write(&file, &records).unwrap();
+    let file = file.to_str().unwrap();
+    cluster.run(&["raw", "--pd", &cluster.pd(), "import", file]);
+    let carried = network.carried(CLIENT) - carried;
+    assert!(carried < records.len() * 11 / 10, "{carried} bytes");
+    let imported = raw.checksum("record/", "record0").await.unwrap();
+    assert_eq!(imported.total_kvs, RECORDS as u64);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_value_crosses_a_slow_link_once() {
-    let cluster = Cluster::start(&[]);
-    cluster.wait_for_leader_balance();
-    let mut proxies = BTreeMap::new();
-    for store in &cluster.stores {
-        let address = store.address().to_owned();
-        proxies.insert(address.clone(), slow_link(address).await);
+async fn snapshots_cross_a_slow_link_once() {
+    const REGIONS: u8 = 4;
+    const REGION_MIB: u8 = 8;
+    let regions = presplit_setting(REGIONS.into());
+    let mut cluster = Cluster::start_with_proxies(&[&regions, "schedule.balance_data=false"]);
+    let network = cluster.network.clone().unwrap();
+    let raw = connect(&cluster).await.raw();
+    for number in 0..REGIONS * REGION_MIB {
+        let key = vec![number * (u8::MAX / (REGIONS * REGION_MIB) + 1), 1];
+        let value = random_value(number.into(), 1 << 20);
+        raw.put(key, value).await.unwrap();
     }
-    let link = Detour::new(proxies, Duration::ZERO);
-    let client = Client::connect_with(link.clone(), &cluster.endpoints, Options::default());
-    let raw = client.await.unwrap().raw();
-    raw.put("large", "").await.unwrap();
+    network.slow_down("store-3");
+    cluster.add_store();
+    cluster.ctl(&["store", "remove", &cluster.store_id(0).to_string()]);
+    eventually("the store has left", Duration::from_secs(180), || {
+        cluster.stores[0].has_exited().then_some(())
+    });
+    let stored = usize::from(REGIONS * REGION_MIB) << 20;
+    let carried = network.carried("store-3");
+    assert!(
+        (stored..stored * 11 / 10).contains(&carried),
+        "{carried} bytes"
+    );
+}
 
-    let value = Bytes::from(random_value(1, 4 << 20));
-    raw.put("large", value.clone()).await.unwrap();
-    assert!(raw.get("large").await.unwrap() == Some(value));
-    assert_eq!((link.sent("RawPut"), link.sent("RawGet")), (2, 1));
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_that_are_cancelled_while_a_server_stalls_fail_no_other_call() {
+    let cluster = Cluster::start(&[]);
+    for server in [&cluster.pds[0], &cluster.stores[0]] {
+        let channel = Channel::from_shared(format!("http://{}", server.address())).unwrap();
+        let connection = Etcd::over(channel.connect().await.unwrap());
+        let check = || connection.call::<()>("/grpc.health.v1.Health/Check", ());
+        check().await.unwrap();
+
+        server.signal(Signal::STOP);
+        let cancel_many = async {
+            let hasty = |_| tokio::time::timeout(Duration::from_millis(300), check());
+            join_all((0..100).map(hasty)).await;
+            // This call's timeout lets the cancellations leave the client.
+            let _ = hasty(0).await;
+            server.signal(Signal::CONT);
+        };
+        let (patient, ()) = tokio::join!(check(), cancel_many);
+        patient.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_million_keys_commit_in_one_transaction() {
+    const KEYS: usize = 1_000_000;
+    let cluster = Cluster::start(&[]);
+    let transactions = connect(&cluster).await.transactions();
+    let key = |number: usize| format!("{number:07}");
+    let transaction = transactions.begin().await.unwrap();
+    for number in 0..KEYS {
+        transaction.put(key(number), "1").unwrap();
+    }
+    transaction.commit().await.unwrap();
+    for number in (0..KEYS).step_by(99_999).chain([KEYS - 1]) {
+        assert_eq!(transactions.get(key(number)).await.unwrap().unwrap(), "1");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,7 +169,7 @@ async fn a_commit_that_advances_outlasts_its_timeout() {
     const KEYS: usize = 16 * 1024;
     let cluster = Cluster::start(&[]);
     // The 16 prewrites take at least 6.4 s.
-    let runtime = Detour::new(BTreeMap::new(), Duration::from_millis(400));
+    let runtime = Detour::new(Duration::from_millis(400));
     let options = Options {
         timeout: Duration::from_secs(6),
         ..Options::default()
@@ -147,7 +191,7 @@ async fn a_burst_of_scans_is_refused_in_part_and_each_is_served_once() {
     const KEYS: usize = 1000;
     let cluster = Cluster::start(&["store.scan_threads=1"]);
     cluster.wait_for_leader_balance();
-    let runtime = Detour::new(BTreeMap::new(), Duration::ZERO);
+    let runtime = Detour::new(Duration::ZERO);
     // A first attempt may wait for a thread for 25 ms.
     let options = Options {
         attempt_timeout: Duration::from_millis(200),

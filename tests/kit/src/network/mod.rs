@@ -1,4 +1,4 @@
-//! TCP proxies that let a test partition the network, in one direction or both. Linux only.
+//! TCP proxies that let a test partition the network, in one direction or both, or slow a machine's link. Linux only.
 //!
 //! [`crate::Cluster::start_with_proxies`] puts a proxy in front of each server. A proxy forwards
 //! each connection with one thread per direction, and closes both sides when either ends.
@@ -10,25 +10,77 @@
 mod source;
 
 use crate::addresses::listeners;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
+use std::time::{Duration, Instant};
 
 /// The name of every process that is not a server of the cluster.
 pub const CLIENT: &str = "client";
 
+/// 10 Mbit/s.
+const SLOW_BYTES_PER_SECOND: f64 = 1_250_000.0;
+
 type BlockedLinks = BTreeSet<(String, String)>;
 
-/// The set of blocked directions, shared by all proxies.
+/// One direction of a machine's slow link, which all its connections share.
+#[derive(Debug, Default)]
+struct Wire {
+    busy_until: Option<Instant>,
+    bytes: usize,
+}
+
+impl Wire {
+    /// Returns the time until the bytes have passed.
+    fn carry(&mut self, bytes: usize) -> Duration {
+        let now = Instant::now();
+        let start = self.busy_until.unwrap_or(now).max(now);
+        let end = start + Duration::from_secs_f64(bytes as f64 / SLOW_BYTES_PER_SECOND);
+        self.busy_until = Some(end);
+        self.bytes += bytes;
+        end - now
+    }
+}
+
+#[derive(Debug, Default)]
+struct SlowLink {
+    outgoing: Wire,
+    incoming: Wire,
+}
+
+/// The blocked directions and the slow links, shared by all proxies.
 #[derive(Clone, Debug, Default)]
 pub struct Network {
     blocked: Arc<(Mutex<BlockedLinks>, Condvar)>,
+    slow: Arc<Mutex<BTreeMap<String, SlowLink>>>,
 }
 
 impl Network {
+    /// Limits all that a machine sends, and all that it receives, to 10 Mbit/s.
+    pub fn slow_down(&self, name: &str) {
+        let mut slow = self.slow.lock().unwrap_or_else(PoisonError::into_inner);
+        slow.insert(name.to_owned(), SlowLink::default());
+    }
+
+    /// Returns the bytes that a slow link has carried in both directions.
+    pub fn carried(&self, name: &str) -> usize {
+        let slow = self.slow.lock().unwrap_or_else(PoisonError::into_inner);
+        slow[name].outgoing.bytes + slow[name].incoming.bytes
+    }
+
+    fn wait_for_slow_links(&self, (from, to): &(String, String), bytes: usize) {
+        let mut slow = self.slow.lock().unwrap_or_else(PoisonError::into_inner);
+        let sent = slow.get_mut(from).map(|link| link.outgoing.carry(bytes));
+        let received = slow.get_mut(to).map(|link| link.incoming.carry(bytes));
+        drop(slow);
+        if let Some(time) = sent.max(received) {
+            thread::sleep(time);
+        }
+    }
+
     /// Blocks traffic in one direction.
     pub fn block(&self, from: &str, to: &str) {
         let mut blocked = self
@@ -113,6 +165,7 @@ impl Network {
         let mut bytes = vec![0; 64 * 1024];
         while let Ok(count @ 1..) = from.read(&mut bytes) {
             self.wait_until_open(direction);
+            self.wait_for_slow_links(direction, count);
             if to.write_all(&bytes[..count]).is_err() {
                 break;
             }
