@@ -17,8 +17,16 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use yadkv_test_kit::Cluster;
 
-const CLOSED_TASKS: usize = 16;
-const CLOSED_TIME: Duration = Duration::from_secs(5);
+/// The capacity is the best result of these numbers of tasks.
+const CLOSED_TASKS: [usize; 2] = [16, 64];
+const CLOSED_TIME: Duration = Duration::from_secs(4);
+/// A split and a transfer of a leader count as elections, so they are prevented.
+const SETTINGS: [&str; 4] = [
+    "store.memory=256MiB",
+    "region.split_size=16GiB",
+    "schedule.balance_load=false",
+    "schedule.balance_data=false",
+];
 /// The phases of the open load, in seconds. The last one is followed by a second in which its calls can end.
 const CALM: Range<u64> = 0..4;
 const OVERLOAD: Range<u64> = 4..14;
@@ -65,11 +73,12 @@ fn measure_case(
     factor: f64,
     goodput_min: f64,
 ) -> [Measurement; 4] {
-    let cluster = Cluster::start(&["store.memory=256MiB"]);
+    let cluster = Cluster::start(&SETTINGS);
     cluster.wait_for_leader_balance();
     let runtime = Runtime::new().expect("a runtime");
     let sender = Arc::new(runtime.block_on(Sender::prepare(&cluster, load, via)));
-    let capacity = runtime.block_on(closed_loop(&sender));
+    let rates = CLOSED_TASKS.map(|tasks| runtime.block_on(closed_loop(&sender, tasks)));
+    let capacity = rates.into_iter().fold(0.0, f64::max);
     let elections = || cluster.metric("yadkv_store_raft_elections_total");
     let elections_before = elections().expect("the stores respond");
     let calls = runtime.block_on(open_loop(&sender, capacity, factor));
@@ -164,7 +173,7 @@ async fn open_loop(sender: &Arc<Sender>, capacity: f64, factor: f64) -> Vec<Call
 }
 
 /// Returns the calls per second.
-async fn closed_loop(sender: &Arc<Sender>) -> f64 {
+async fn closed_loop(sender: &Arc<Sender>, tasks: usize) -> f64 {
     let start = Instant::now();
     let task = |_| {
         let sender = sender.clone();
@@ -176,7 +185,7 @@ async fn closed_loop(sender: &Arc<Sender>) -> f64 {
             succeeded
         })
     };
-    let counts = join_all((0..CLOSED_TASKS).map(task)).await;
+    let counts = join_all((0..tasks).map(task)).await;
     let succeeded: u32 = counts.into_iter().flatten().sum();
     f64::from(succeeded) / start.elapsed().as_secs_f64()
 }
