@@ -13,8 +13,6 @@ pub const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The response size above which only a few reads proceed at a time, so that a store's memory does not grow with its
 /// read threads. The SDK's pages stay below it.
 pub const SMALL_RESPONSE_BYTES_MAX: usize = 2 << 20;
-/// The largest value of `region.entry_size`.
-pub const ENTRY_BYTES_LIMIT: usize = 16 << 20;
 /// See [`Config::tick`].
 const TICK_RANGE: RangeInclusive<Duration> = Duration::from_millis(90)..=Duration::from_millis(150);
 
@@ -161,7 +159,7 @@ impl Config {
     /// Checks each range and the relations between settings.
     pub fn validate(&self) -> Result<(), ConfigError> {
         check(
-            (64 << 10..=ENTRY_BYTES_LIMIT).contains(&self.entry_bytes_max),
+            (64 << 10..=16 << 20).contains(&self.entry_bytes_max),
             "region.entry_size",
             self.entry_bytes_max.to_string(),
             "64KiB to 16MiB",

@@ -57,11 +57,17 @@ async fn a_renewal_does_not_wait_behind_large_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ranges_that_cannot_start_in_half_of_their_timeout_are_refused() {
-    const KEYS: usize = 4000;
     let cluster = CLUSTER.get();
     let fronts = Fronts::start(&cluster, 1);
     let etcd = Etcd::of(&fronts, 0);
-    etcd.fill(KEYS, 0).await;
+    // The first range takes one turn, and the second three.
+    for keys in [4000, 12_000] {
+        etcd.fill(keys, 0).await;
+        overload_with_counts(&etcd, keys).await;
+    }
+}
+
+async fn overload_with_counts(etcd: &Etcd, keys: usize) {
     let hasty = etcd.with_timeout(Duration::from_millis(400));
     // A count takes the front long, and the client no time.
     let request = RangeRequest {
@@ -78,14 +84,14 @@ async fn ranges_that_cannot_start_in_half_of_their_timeout_are_refused() {
     let refusal = wait_for("a burst is served in part", async || {
         calls = (2 * calls).min(8192);
         let results = join_all((0..calls).map(|_| count(&hasty))).await;
-        results.iter().flatten().find(|count| **count == KEYS)?;
+        results.iter().flatten().find(|count| **count == keys)?;
         let mut errors = results.into_iter().filter_map(Result::err);
         errors.find(|error| error.code() == tonic::Code::ResourceExhausted)
     })
     .await;
     assert_eq!(refusal.message(), "etcdserver: too many requests");
-    for patient in join_all((0..calls).map(|_| count(&etcd))).await {
-        assert_eq!(patient.unwrap(), KEYS);
+    for patient in join_all((0..calls).map(|_| count(etcd))).await {
+        assert_eq!(patient.unwrap(), keys);
     }
 }
 

@@ -15,8 +15,9 @@ use crate::state::State;
 use crate::tasks::within;
 use futures::stream::{self, BoxStream, StreamExt};
 use yadkv_client::Timestamp;
-use yadkv_fair::Resource;
+use yadkv_fair::{Held, Resource};
 use yadkv_proto::overload::PATIENCE_DIVISOR;
+use yadkv_proto::time::Moment;
 
 /// The keys that a walk visits before it lets the next batch be applied.
 const VISITS_PER_LOCK: usize = 4096;
@@ -33,6 +34,8 @@ const GROWTH: usize = 4;
 
 enum Advanced {
     Fully,
+    /// The walk needs another slice.
+    Partly,
     /// The connection has no room for a response with the keys so far.
     WithoutRoom,
 }
@@ -50,12 +53,23 @@ impl Front {
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
         validate::range(&request)?;
         self.catch_up_for(&request).await?;
-        self.admit(&request).await?;
+        let refuse_at = self.admit(&request).await?;
         let mut restarts = 0;
+        let mut place = None;
+        let mut has_waited_for_room = false;
         let mut walk = loop {
             let mut walk = self.begin_walk(request.clone())?;
-            match self.advance(&mut walk).await {
+            match self.advance_with_place(&mut walk, place.take()).await {
                 Ok(Advanced::Fully) => break walk,
+                Ok(Advanced::Partly) => {
+                    drop(walk);
+                    // The first slices of the waiting ranges must not take the room of those that have a place.
+                    if !has_waited_for_room {
+                        self.requester.reservation.release();
+                    }
+                    let free = self.node.turns.place(&self.requester.client);
+                    place = Some(self.wait_until(refuse_at, free).await?);
+                }
                 Ok(Advanced::WithoutRoom) => {
                     let growth = if walk.selection.is_complete() {
                         1
@@ -65,7 +79,9 @@ impl Front {
                     let bytes = walk.selection.bytes() * growth;
                     // A request that waits must not keep its keys in memory.
                     drop(walk);
-                    self.requester.reservation.reserve(bytes).await;
+                    let room = self.requester.reservation.reserve(bytes);
+                    self.wait_until(refuse_at, room).await?;
+                    has_waited_for_room = true;
                 }
                 // The client has named no revision, so a newer one is as good.
                 Err(Error::Compacted) if request.revision <= 0 && restarts < RESTARTS_MAX => {
@@ -127,25 +143,39 @@ impl Front {
         .await
     }
 
-    /// Lets a range wait for its turn, and refuses it once half of its timeout has passed here. It would otherwise wait
-    /// in the runtime's queue, where no connection has a share and the wait cannot end early.
-    async fn admit(&self, request: &RangeRequest) -> Result<()> {
+    /// Lets a range wait for its first turn, and returns the time from which it waits for nothing more.
+    ///
+    /// It would otherwise wait in the runtime's queue, where no connection has a share and the wait cannot end early.
+    async fn admit(&self, request: &RangeRequest) -> Result<Option<Moment>> {
         // Refusing the read of one key would take as long as serving it.
         if request.range_end.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
-        let turn = self.node.turns.take(&self.requester.client, 1);
         // etcd's clients do not repeat a refused read, so one that states no timeout waits for as long as it takes.
-        let Some(timeout) = self.requester.timeout else {
-            turn.await;
-            return Ok(());
+        let patience = self
+            .requester
+            .timeout
+            .map(|timeout| timeout / PATIENCE_DIVISOR);
+        let refuse_at = patience.map(|patience| self.node.runtime.now().after(patience));
+        let turn = self.node.turns.take(&self.requester.client, 1);
+        self.wait_until(refuse_at, turn).await?;
+        Ok(refuse_at)
+    }
+
+    async fn wait_until<T>(
+        &self,
+        refuse_at: Option<Moment>,
+        wait: impl Future<Output = T>,
+    ) -> Result<T> {
+        let Some(refuse_at) = refuse_at else {
+            return Ok(wait.await);
         };
-        let patience = timeout / PATIENCE_DIVISOR;
-        if within(&*self.node.runtime, patience, turn).await.is_none() {
+        let runtime = &*self.node.runtime;
+        let waited = within(runtime, refuse_at.since(runtime.now()), wait).await;
+        waited.ok_or_else(|| {
             self.requester.client.note_held_back(Resource::Requests);
-            return Err(Error::TooManyRequests);
-        }
-        Ok(())
+            Error::TooManyRequests
+        })
     }
 
     fn check_readable(&self, state: &State, selection: &Selection) -> Result<()> {
@@ -156,6 +186,7 @@ impl Front {
 
     async fn next_chunk(&self, walk: &mut Walk) -> Result<RangeResponse> {
         self.requester.pause_stream().await;
+        let mut turn = None;
         loop {
             {
                 // The client sets the pace, so the first snapshot may be too old by now. As in etcd, a compaction ends
@@ -164,8 +195,13 @@ impl Front {
                 self.check_readable(&state, &walk.selection)?;
                 walk.timestamp = state.snapshot;
             }
-            match self.advance(walk).await? {
+            let advanced = self.walk_slice(walk)?;
+            turn.take();
+            match advanced {
                 Advanced::Fully => break,
+                Advanced::Partly => {
+                    turn = Some(self.node.turns.take(&self.requester.client, 1).await)
+                }
                 Advanced::WithoutRoom => {
                     self.requester
                         .reservation
@@ -202,29 +238,40 @@ impl Front {
         })
     }
 
-    /// Walks until the selection is complete or fills a chunk, and reserves the room for its response.
-    async fn advance(&self, walk: &mut Walk) -> Result<Advanced> {
+    /// Walks one slice, and reserves the room for the response so far.
+    fn walk_slice(&self, walk: &mut Walk) -> Result<Advanced> {
         let (selection, chunk) = (&mut walk.selection, walk.chunk);
         let is_done = |selection: &Selection| selection.is_complete() || selection.fills(chunk);
-        let mut turn = None;
-        loop {
-            if !is_done(selection) {
-                let state = self.node.state.read();
-                // The index may have lost versions that the rest of the walk should see.
-                if selection.revision().next() < state.head.cleaning {
-                    return Err(Error::Compacted);
-                }
-                selection.advance(&state.index, VISITS_PER_LOCK, chunk)?;
+        if !is_done(selection) {
+            let state = self.node.state.read();
+            // The index may have lost versions that the rest of the walk should see.
+            if selection.revision().next() < state.head.cleaning {
+                return Err(Error::Compacted);
             }
-            drop(turn);
-            if !self.requester.reservation.try_reserve(selection.bytes()) {
-                return Ok(Advanced::WithoutRoom);
-            }
-            if is_done(selection) {
-                return Ok(Advanced::Fully);
-            }
-            turn = Some(self.node.turns.take(&self.requester.client, 1).await);
+            selection.advance(&state.index, VISITS_PER_LOCK, chunk)?;
         }
+        if !self.requester.reservation.try_reserve(selection.bytes()) {
+            Ok(Advanced::WithoutRoom)
+        } else if is_done(selection) {
+            Ok(Advanced::Fully)
+        } else {
+            Ok(Advanced::Partly)
+        }
+    }
+
+    /// Walks a whole range, or only its first slice if it has no place and none is free.
+    async fn advance_with_place(&self, walk: &mut Walk, place: Option<Held>) -> Result<Advanced> {
+        let mut advanced = self.walk_slice(walk)?;
+        let (turns, client) = (&self.node.turns, &self.requester.client);
+        if matches!(advanced, Advanced::Partly)
+            && let Some(_place) = place.or_else(|| turns.try_place(client))
+        {
+            while matches!(advanced, Advanced::Partly) {
+                let _turn = turns.take(client, 1).await;
+                advanced = self.walk_slice(walk)?;
+            }
+        }
+        Ok(advanced)
     }
 
     fn remember_remainder(&self, page: &Selection) {

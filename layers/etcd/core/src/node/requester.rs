@@ -6,6 +6,8 @@ use yadkv_fair::{Budget, Client, Held, Reservation};
 
 /// The amount of one turn in its budget. It is too large to be granted beyond the budget.
 const TURN: usize = 1 << 20;
+/// It exceeds 1, so that a very long range does not keep a thread from all others.
+const LONG_WALKS_PER_THREAD: usize = 4;
 /// The size of a response that takes as long to build as a slice of a range takes to walk.
 const RESPONSE_BYTES_PER_WALK: usize = 2 << 20;
 
@@ -31,11 +33,29 @@ impl Requester {
 }
 
 /// The threads that long reads may occupy.
-pub(crate) struct Turns(Budget);
+pub(crate) struct Turns {
+    steps: Budget,
+    long_walks: Budget,
+}
 
 impl Turns {
     pub(super) fn new(threads: usize) -> Self {
-        Self(Budget::new(threads * TURN))
+        Self {
+            steps: Budget::new(threads * TURN),
+            long_walks: Budget::new(threads * LONG_WALKS_PER_THREAD * TURN),
+        }
+    }
+
+    /// Waits for a place among the ranges that take several turns.
+    ///
+    /// If any number of them took turns, all would advance together and none would end in time. The holder of a place must
+    /// wait for nothing but turns.
+    pub(crate) async fn place(&self, client: &Client) -> Held {
+        self.long_walks.share(client).take(TURN).await
+    }
+
+    pub(crate) fn try_place(&self, client: &Client) -> Option<Held> {
+        self.long_walks.share(client).try_take(TURN)
     }
 
     /// Waits until a client may do a step of long work, which takes about as long as `walks` slices of a range.
@@ -43,7 +63,7 @@ impl Turns {
     /// The runtime serves its tasks in order, so thousands of such steps would hold up every lease and heartbeat. The
     /// holder of a turn must wait for nothing else.
     pub(crate) async fn take(&self, client: &Client, walks: usize) -> Held {
-        let turn = self.0.share(client).take(walks * TURN).await;
+        let turn = self.steps.share(client).take(walks * TURN).await;
         // A task that never waited with its turn would find one free whenever it runs.
         yield_now().await;
         turn

@@ -99,12 +99,12 @@ pub(super) fn evaluate(
                 // The transaction is alive. Moving its commit above the reader lets that read on without
                 // waiting.
                 lock.min_commit_ts = caller.next().max(Ts(request.current_ts)).0;
-                rows.lock(&key, &lock)?;
+                rows.lock(&key, &lock);
             } else if is_below_caller && is_of_overdue_backup(request) {
                 // This client may be unable to repeat its commit at a later timestamp. It need not, unless
                 // it has had its commit timestamp since before the backup began.
                 lock.min_commit_ts = caller.next().0;
-                rows.lock(&key, &lock)?;
+                rows.lock(&key, &lock);
             }
             if caller == Ts::MAX || (caller != Ts::ZERO && Ts(lock.min_commit_ts) > caller) {
                 response.set_action(Action::MinCommitTsPushed);
@@ -175,7 +175,7 @@ pub(super) fn heartbeat(
                 lock.ttl_ms = lock.ttl_ms.max(request.advise_lock_ttl);
                 // The earlier pushes stay in force, because their readers have passed the locks.
                 lock.is_unpushable |= request.stops_pushes;
-                rows.lock(&key, &lock)?;
+                rows.lock(&key, &lock);
             }
             response.lock_ttl = lock.ttl_ms;
         }

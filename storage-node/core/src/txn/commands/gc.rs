@@ -236,7 +236,7 @@ pub(super) fn evaluate(
             break;
         }
     }
-    let deleted = (rows.rows.len() - values) as u64;
+    let deleted = (rows.0.len() - values) as u64;
     Ok(WriteResult::new(
         rows,
         StoreResponse::Sweep(SweepResponse {
@@ -257,7 +257,7 @@ fn collect_key(
     snapshot: &dyn Snapshot,
 ) -> Result<bool, Error> {
     let reader = KeyReader::new(snapshot, key);
-    let has_capacity = |rows: &Rows| rows.rows.len() < ROWS_MAX;
+    let has_capacity = |rows: &Rows| rows.0.len() < ROWS_MAX;
     if let Some(version) = reader.version_at(safe_point)? {
         let commit_ts = version.commit.commit_ts;
         let older = versioned(key, commit_ts.prev());
