@@ -49,7 +49,7 @@ use yadkv_proto::id::{ClusterId, RegionId, StoreId, Term};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{
     ApiVersion, Context, DeleteRangeRequest, DeleteRangeResponse, GetHealthFeedbackResponse,
-    HealthFeedback, SplitRegionRequest, StoreSafeTsResponse, UnsafeDestroyRangeResponse,
+    HealthFeedback, Mutation, SplitRegionRequest, StoreSafeTsResponse, UnsafeDestroyRangeResponse,
 };
 use yadkv_proto::recoverypb::RecoverResponse;
 use yadkv_proto::storagepb::V1Owner;
@@ -83,9 +83,11 @@ pub struct Dispatcher {
     pub tso: TsoEstimate,
 }
 
-/// A request whose locks would fill more Raft entries than this with their primary key is rejected before it is
+/// A command whose [estimated rows](estimated_row_bytes) would fill more Raft entries than this is rejected before it is
 /// evaluated. A smaller one may still fit, because a one-phase commit writes no locks.
-const PRIMARY_ENTRIES_MAX: usize = 4;
+const ESTIMATED_ENTRIES_MAX: usize = 4;
+/// The estimated size of a key's rows, apart from the keys in them.
+const ROW_BYTES: usize = 64;
 
 // ANCHOR: next
 /// The next step for the caller of [`Dispatcher::submit`].
@@ -556,9 +558,9 @@ impl Dispatcher {
             responder.reject(self.disk_full_error(region));
             return Next::Done;
         }
-        // Every lock repeats the primary key, so the rows can be far larger than the request.
-        let bytes = repeated_primary_bytes(&request);
-        if bytes > PRIMARY_ENTRIES_MAX * self.config.entry_bytes_max {
+        // The latches and rows can be far larger than the request, and Raft would refuse them only once they exist.
+        let bytes = estimated_row_bytes(&request);
+        if bytes > ESTIMATED_ENTRIES_MAX * self.config.entry_bytes_max {
             let bytes_max = self.config.entry_bytes_max as u64;
             responder.reject(region_error::entry_too_large(
                 region.0,
@@ -681,15 +683,23 @@ impl Dispatcher {
     }
 }
 
-/// Returns the size of the primary key in all locks that a request takes.
-fn repeated_primary_bytes(request: &StoreRequest) -> usize {
-    match request {
-        StoreRequest::KvPrewrite(one) => one.mutations.len().saturating_mul(one.primary_lock.len()),
-        StoreRequest::KvPessimisticLock(one) => {
-            one.mutations.len().saturating_mul(one.primary_lock.len())
-        }
-        _ => 0,
-    }
+/// Estimates a command's rows without their values. Every lock repeats the primary key.
+fn estimated_row_bytes(request: &StoreRequest) -> usize {
+    let of_locks = |mutations: &[Mutation], primary: &[u8]| {
+        let keys = mutations.iter().map(|mutation| &mutation.key);
+        keys.map(|key| ROW_BYTES + key.len() + primary.len()).sum()
+    };
+    let keys = match request {
+        StoreRequest::KvPrewrite(one) => return of_locks(&one.mutations, &one.primary_lock),
+        StoreRequest::KvPessimisticLock(one) => return of_locks(&one.mutations, &one.primary_lock),
+        StoreRequest::KvCommit(one) => &one.keys,
+        StoreRequest::KvBatchRollback(one) => &one.keys,
+        StoreRequest::KvPessimisticRollback(one) => &one.keys,
+        StoreRequest::KvResolveLock(one) => &one.keys,
+        StoreRequest::KvCheckSecondaryLocks(one) => &one.keys,
+        _ => return 0,
+    };
+    keys.iter().map(|key| ROW_BYTES + key.len()).sum()
 }
 
 /// Deletes all versions and locks in a range. Commands that are evaluated meanwhile could depend on

@@ -160,6 +160,20 @@ fn a_command_that_is_too_large_fails_alone() {
 }
 
 #[test]
+fn a_rollback_of_too_many_keys_is_refused_before_it_takes_its_latches() {
+    let mut cluster = Cluster::with_clock();
+    let request = BatchRollbackRequest {
+        context: cluster.one_phase(at(10)).context,
+        keys: vec![cluster.one_phase(at(10)).primary_lock; 600_000],
+        start_version: at(10),
+        ..Default::default()
+    };
+    // Nothing has run that is queued for evaluation.
+    let refused: BatchRollbackResponse = response(&cluster.queue(request));
+    assert!(refused.region_error.unwrap().raft_entry_too_large.is_some());
+}
+
+#[test]
 fn a_commit_hands_its_lock_to_the_oldest_waiter_in_the_same_entry() {
     let mut cluster = Cluster::with_clock();
     cluster.prewrite(cluster.prewrite_request(at(10), "a", "a"));

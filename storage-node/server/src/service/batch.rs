@@ -179,8 +179,12 @@ impl Frames {
         let backlog_max = self.handler.response_budget.bytes_max() / 4;
         while wait_for_backlog(&self.backlog, backlog_max, &self.completions).await
             && let Some(frame) = requests.next().await?
-            && self.submit_frame(super::decode(frame)?).await.is_some()
-        {}
+        {
+            super::field_limit::check_frame(&frame)?;
+            if self.submit_frame(super::decode(frame)?).await.is_none() {
+                break;
+            }
+        }
         Ok(())
     }
 

@@ -10,6 +10,7 @@
 pub mod batch;
 mod client_go;
 pub mod destroy_range;
+mod field_limit;
 pub mod flow_control;
 pub mod foreign_locks;
 pub mod job_queue;

@@ -75,6 +75,7 @@ impl Service {
                 return Ok(framed(response.len(), |bytes| bytes.extend(&response)).into());
             }
         };
+        super::field_limit::check_request(&message)?;
         let encoded = |response: StoreResponse| {
             framed(response.encoded_len(), |bytes| response.encode(bytes))
         };

@@ -24,7 +24,6 @@ pub mod region_locks;
 pub mod resolve_lock;
 pub mod rollback;
 
-use crate::config::ENTRY_BYTES_LIMIT;
 use crate::mvcc::errors::abort;
 use crate::mvcc::format::{
     Commit, Content, SHORT_VALUE_MAX, TxnRecord, Version, expiry, versioned,
@@ -42,7 +41,6 @@ use yadkv_engine::{Error, Snapshot};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{Context, KeyError, Mutation, Op};
-use yadkv_proto::limits::ENTRY_OVERHEAD_BYTES;
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{TransactFamily, TransactRow};
@@ -61,7 +59,7 @@ pub struct WriteResult {
 impl WriteResult {
     fn new(rows: Rows, response: StoreResponse) -> Self {
         Self {
-            rows: rows.rows,
+            rows: rows.0,
             response,
             deferred: Vec::new(),
         }
@@ -208,14 +206,11 @@ fn check_start_ts(start_ts: Ts) -> Result<(), Invalid> {
 
 /// A buffer for the MVCC writes of one command.
 #[derive(Default)]
-struct Rows {
-    rows: Vec<TransactRow>,
-    lock_bytes: usize,
-}
+struct Rows(Vec<TransactRow>);
 
 impl Rows {
     fn change(&mut self, family: TransactFamily, key: Bytes, value: Option<Bytes>) {
-        self.rows.push(TransactRow {
+        self.0.push(TransactRow {
             family: family as i32,
             key,
             value,
@@ -223,19 +218,9 @@ impl Rows {
         });
     }
 
-    /// Each lock repeats the primary key, so the locks can be a thousand times as large as their request. This fails once
-    /// they fit no Raft entry, and so before they fill the memory.
-    fn lock(&mut self, key: &Bytes, lock: &LockRecord) -> Result<(), Invalid> {
-        let stored = Bytes::from(lock.encode_to_vec());
-        self.lock_bytes += stored.len();
-        if self.lock_bytes > ENTRY_BYTES_LIMIT + ENTRY_OVERHEAD_BYTES {
-            return Err(Invalid(
-                "the locks do not fit into a Raft entry: send fewer keys per request, or use a shorter primary key"
-                    .into(),
-            ));
-        }
+    fn lock(&mut self, key: &Bytes, lock: &LockRecord) {
+        let stored = lock.encode_to_vec().into();
         self.change(TransactFamily::Locks, key.clone(), Some(stored));
-        Ok(())
     }
 
     fn unlock(&mut self, key: &Bytes) {
@@ -248,7 +233,7 @@ impl Rows {
 
     /// Writes a version that watches see as a change.
     fn put_new_version(&mut self, key: Bytes, version: &Version) {
-        self.rows.push(TransactRow {
+        self.0.push(TransactRow {
             family: TransactFamily::States as i32,
             key,
             value: Some(version.encode()),

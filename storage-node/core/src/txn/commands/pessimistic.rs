@@ -89,7 +89,7 @@ pub(super) fn evaluate(
             Err(error) => return Ok(WriteResult::unchanged(failure(request, error))),
         };
         if let Some(lock) = &granted.lock {
-            rows.lock(&key, lock)?;
+            rows.lock(&key, lock);
         }
         if request.return_values {
             size.add(granted.value.as_ref().map_or(0, Bytes::len))?;

@@ -272,7 +272,7 @@ pub(super) fn evaluate(
                 if matches!(mode, CommitMode::AsyncCommit(_))
                     && is_listed(request, &secondaries, mutation) =>
             {
-                rows.lock(&key, &existence_lock(request, mutation))?;
+                rows.lock(&key, &existence_lock(request, mutation));
                 continue;
             }
             Step::Checked | Step::Committed(_) => continue,
@@ -298,7 +298,7 @@ pub(super) fn evaluate(
                 }
                 rows.write_commit(&key, &reader, lock, commit_ts)?;
             }
-            CommitMode::AsyncCommit(_) | CommitMode::TwoPc => rows.lock(&key, &lock)?,
+            CommitMode::AsyncCommit(_) | CommitMode::TwoPc => rows.lock(&key, &lock),
         }
     }
     let response = match mode {

@@ -81,18 +81,6 @@ fn is_busy(fixture: &Fixture, request: impl Into<StoreRequest>) -> bool {
 }
 
 #[test]
-fn locks_that_fit_no_entry_are_not_built() {
-    let fixture = Fixture::new();
-    for request in [
-        StoreRequest::from(prewrite(10, 0..5000)),
-        lock(0..5000).into(),
-    ] {
-        let refusal = fixture.execute(request).err().unwrap_or_default();
-        assert!(refusal.contains("send fewer keys"), "{refusal}");
-    }
-}
-
-#[test]
 fn the_locks_in_a_response_count_towards_its_memory() {
     let fixture = Fixture::new();
     fixture.execute(prewrite(10, LOCKS)).expect("it fits");
