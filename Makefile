@@ -33,7 +33,7 @@ LONG_JOBS := every_dashboard_metric_moves bank_totals_are_exact_through stalled_
 	snapshot_progress_is the_newest_backup_of_a_deleted no_swap_fails every_package_survives an_encrypted_backup_outlasts \
 	only_the_changes_are the_token_that_the_shell a_stale_survivor random_partitions full_logs_give_way \
 	an_idle_http_connection a_rebalance_shows_its_progress no_backup_from_before cross_a_slow_link \
-	a_million_keys_commit
+	a_million_keys_commit many_short_logs
 # The simulation's tests that have no list of seeds, so that `make test` has run them in full.
 WITHOUT_SEEDS := checks:: counting:: deaths:: fleet:: watches_are_deterministic
 # The simulation's tests whose other seeds only `make test-long` runs.

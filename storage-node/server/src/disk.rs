@@ -35,6 +35,8 @@ pub(crate) const RESERVE_BYTES: u64 = 256 << 20;
 const CRITICAL_BYTES: u64 = RESERVE_BYTES / 2;
 /// A rewrite is worthwhile once `1 / RECLAIM_DIVISOR` of the used log space is dead.
 const RECLAIM_DIVISOR: u64 = 16;
+/// Logs that must shrink may together keep their present size divided by this for lagging peers, whatever their number.
+const KEPT_DIVISOR: u64 = 4;
 /// The allowance of the logs is at least this many segments, because compaction cannot free the last few.
 const ALLOWED_SEGMENTS_MIN: u64 = 6;
 /// At 200 MB/s the reserve lasts longer than this.
@@ -95,7 +97,10 @@ impl DiskWatch {
         let log = self.log.engine().recent_statistics();
         let bytes_max = log_allowance(&self.settings.borrow(), &log, self.free);
         if must_compact_logs(&self.settings.borrow(), &log, self.free) {
-            self.router.offer(|| Input::Store(StoreInput::CompactLogs));
+            let regions = self.dispatcher.store_state.regions.count().max(1) as u64;
+            let share = used_bytes(&log) / KEPT_DIVISOR / regions;
+            self.router
+                .offer(|| Input::Store(StoreInput::CompactLogs { share }));
         }
         let runs = self
             .reclaiming

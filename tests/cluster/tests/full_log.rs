@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 use yadkv_test_kit::regions::connect;
-use yadkv_test_kit::{Cluster, eventually};
+use yadkv_test_kit::{Cluster, eventually, presplit_setting};
 
 const LIMIT_MIB: usize = 64;
 const VALUE_BYTES: usize = 1 << 20;
@@ -11,6 +11,14 @@ const LOG_BYTES: &str = "yadkv_store_disk_bytes{engine=\"log\"}";
 
 fn value(number: usize) -> Vec<u8> {
     vec![number as u8; VALUE_BYTES]
+}
+
+fn is_log_below_limit(cluster: &Cluster) -> bool {
+    let (_, metrics) = yadkv_test_kit::http::page(&cluster.status[0], "/metrics").unwrap();
+    let bytes = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(LOG_BYTES));
+    bytes.unwrap().trim().parse::<f64>().unwrap() < (LIMIT_MIB << 20) as f64
 }
 
 /// Only a leader truncates a log. One of the two stores that stay has the small limit, and the region's leader changes, so
@@ -37,15 +45,7 @@ async fn full_logs_give_way_and_the_missing_store_gets_a_snapshot() {
         eventually(
             "the log is below its limit",
             Duration::from_secs(60),
-            || {
-                let (_, metrics) =
-                    yadkv_test_kit::http::page(&cluster.status[0], "/metrics").ok()?;
-                let line = metrics
-                    .lines()
-                    .find_map(|line| line.strip_prefix(LOG_BYTES))?;
-                let bytes: f64 = line.trim().parse().unwrap();
-                (bytes < (LIMIT_MIB << 20) as f64).then_some(())
-            },
+            || is_log_below_limit(&cluster).then_some(()),
         );
     }
 
@@ -64,4 +64,26 @@ async fn full_logs_give_way_and_the_missing_store_gets_a_snapshot() {
         let found = raw.get((number % KEYS).to_string()).await.unwrap();
         assert!(found.as_deref() == Some(&value(number)[..]), "{number}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_short_logs_give_way_too() {
+    const REGIONS: u8 = 128;
+    const ROUNDS: usize = 3;
+    let limit = format!("store.log_size={LIMIT_MIB}MiB");
+    let mut cluster = Cluster::start(&[&limit, &presplit_setting(REGIONS.into())]);
+    let raw = connect(&cluster).await.raw();
+    cluster.stores[2].kill();
+    // Each log gets 768 KiB, and together they have one and a half times the limit.
+    for round in 0..ROUNDS {
+        for region in 0..REGIONS {
+            let value = vec![round as u8; 256 << 10];
+            raw.put(vec![2 * region, 1], value).await.unwrap();
+        }
+    }
+    eventually(
+        "the log is below its limit",
+        Duration::from_secs(60),
+        || is_log_below_limit(&cluster).then_some(()),
+    );
 }

@@ -134,7 +134,7 @@ pub(crate) fn disks(facts: &Facts, report: &mut Report) -> String {
         if one.problems.is_disk_full {
             report.about(name).see(Runbook::WritesRefused).error(
                 format!("{name} refuses writes, because its disk or its Raft log is full"),
-                "Free space on its disk. Its Raft logs shrink by themselves.",
+                "If its disk is full, free space there. Its Raft logs shrink by themselves.",
             );
         }
         match used {

@@ -255,7 +255,10 @@ pub enum StoreInput {
     Configure(Box<Config>),
     Inspect(Inspection),
     /// The Raft logs are large: compact them as far as possible.
-    CompactLogs,
+    CompactLogs {
+        /// The bytes that one log may keep for a lagging peer.
+        share: u64,
+    },
     /// PD has a new leader: report every region that this store leads.
     ReportAll,
     /// The transport could not reach a store.

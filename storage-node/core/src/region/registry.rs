@@ -30,6 +30,10 @@ impl RegionRegistry {
         self.views.load().contains_key(&region)
     }
 
+    pub fn count(&self) -> usize {
+        self.views.load().len()
+    }
+
     pub fn contended_set(&self) -> &Arc<ContendedRegions> {
         &self.contended
     }

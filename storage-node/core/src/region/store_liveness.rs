@@ -9,6 +9,7 @@
 
 use arc_swap::ArcSwap;
 use imbl::OrdMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -29,7 +30,7 @@ struct Entry {
     last: AtomicU64,
     reaches_pd: AtomicBool,
     is_disk_full: AtomicBool,
-    has_large_logs: AtomicBool,
+    log_share: AtomicU64,
 }
 
 /// The last heartbeat of a store.
@@ -70,7 +71,7 @@ impl StoreLiveness {
             last: now.0.into(),
             reaches_pd: false.into(),
             is_disk_full: false.into(),
-            has_large_logs: false.into(),
+            log_share: 0.into(),
         });
         self.stores
             .rcu(|stores| stores.update(store, entry.clone()));
@@ -108,19 +109,21 @@ impl StoreLiveness {
             .is_some_and(|known| known.is_disk_full.load(Ordering::Relaxed))
     }
 
-    pub fn set_large_logs(&self, store: StoreId, are_large: bool) {
+    pub fn set_log_share(&self, store: StoreId, bytes: u64) {
         if let Some(known) = self.stores.load().get(&store) {
-            known.has_large_logs.store(are_large, Ordering::Relaxed);
+            known.log_share.store(bytes, Ordering::Relaxed);
         }
     }
 
-    /// Returns the live stores whose last heartbeat has said that their Raft logs must shrink.
-    pub fn with_large_logs(&self, now: Moment) -> Vec<StoreId> {
+    /// Returns the live stores whose last heartbeat has said that their Raft logs must shrink, with the bytes that each log
+    /// may keep there.
+    pub fn log_shares(&self, now: Moment) -> BTreeMap<StoreId, u64> {
         let stores = self.stores.load();
-        let found = stores.iter().filter(|(_, known)| {
-            known.has_large_logs.load(Ordering::Relaxed) && known.at(now).age < TIMEOUT
-        });
-        found.map(|(store, _)| *store).collect()
+        let live = stores
+            .iter()
+            .filter(|(_, known)| known.at(now).age < TIMEOUT);
+        let shares = live.map(|(store, known)| (*store, known.log_share.load(Ordering::Relaxed)));
+        shares.filter(|(_, bytes)| *bytes > 0).collect()
     }
 
     /// Returns whether another store is alive and has steady contact with PD.

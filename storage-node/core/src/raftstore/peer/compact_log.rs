@@ -12,7 +12,7 @@
 //! |---|---|
 //! | the log is below [`Config::lag_entries`] and [`Config::lag_bytes`] | any |
 //! | the log has reached either | [`Config::log_entries`] or [`Config::log_bytes`], whichever is less |
-//! | the logs of a replica's store must shrink | also at most two [`MARK_INTERVAL`]s, or [`BYTES_MIN`] if that is more |
+//! | the logs of a replica's store must shrink | also at most two [`MARK_INTERVAL`]s, or the log's share on that store if that is more |
 
 use super::peer_core::PeerCore;
 use crate::config::Config;
@@ -61,6 +61,8 @@ pub(crate) struct LogCompaction {
     counted_from: Option<Index>,
     /// Until this time a store's logs count as large, so that even a short prefix is compacted.
     forced_until: Moment,
+    /// The bytes that the log may keep for a lagging peer until then. It is at most [`BYTES_MIN`].
+    share: u64,
     marks: Marks,
     /// The time of the last proposal.
     proposed: Moment,
@@ -127,7 +129,7 @@ impl LogCompaction {
         // A few small entries are not worth a snapshot. But the size of those from before a restart is unknown.
         let is_size_known = self.counted_from.is_some_and(|from| from <= start);
         let negligible = if is_size_known {
-            BYTES_MIN / entry_bytes
+            self.share / entry_bytes
         } else {
             0
         };
@@ -148,7 +150,14 @@ impl LogCompaction {
     }
 
     /// Forces compaction regardless of the local byte count, which a restart resets.
-    pub(crate) fn force(&mut self, now: Moment) {
+    pub(crate) fn force(&mut self, share: u64, now: Moment) {
+        // Several stores may demand it, and the last one need not be the fullest.
+        let so_far = if now < self.forced_until {
+            self.share
+        } else {
+            BYTES_MIN
+        };
+        self.share = share.min(so_far);
         self.forced_until = now.after(FORCED_TIME);
     }
 

@@ -108,9 +108,9 @@ impl Worker {
             StoreInput::EvictLeaders => self.ticker.begin_shutdown(),
             StoreInput::Configure(wanted) => configure::configure(worker, &wanted, now),
             StoreInput::Inspect(inspection) => inspect::inspect(worker, inspection, now.moment),
-            StoreInput::CompactLogs => {
-                self.ticker.announce_large_logs(now.moment);
-                worker.compact_logs(|_| true, now);
+            StoreInput::CompactLogs { share } => {
+                self.ticker.announce_large_logs(share, now.moment);
+                worker.compact_logs(|_| Some(share), now);
             }
             StoreInput::ReportAll => {
                 for peer in worker.peers.values_mut() {

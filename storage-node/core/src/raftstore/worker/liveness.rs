@@ -27,10 +27,13 @@ pub(super) struct Beats {
     neighbours: BTreeSet<StoreId>,
     ticks: u64,
     has_large_logs_until: Moment,
+    /// The bytes that each log may keep until then.
+    log_share: u64,
 }
 
 impl Beats {
-    pub(super) fn announce_large_logs(&mut self, now: Moment) {
+    pub(super) fn announce_large_logs(&mut self, share: u64, now: Moment) {
+        self.log_share = share.max(1);
         self.has_large_logs_until = now.after(LARGE_LOGS_TIME);
     }
 
@@ -68,7 +71,11 @@ impl Beats {
                 reaches_pd: store_state.liveness.pd_contact() == PdContact::Steady,
                 wall_ms: now.wall_ms,
                 is_disk_full: worker.disk_space == DiskSpace::Full,
-                has_large_logs: now.moment < self.has_large_logs_until,
+                log_share: if now.moment < self.has_large_logs_until {
+                    self.log_share
+                } else {
+                    0
+                },
             };
             worker.effects.send.push(Envelope {
                 from: Some(at(own)),
@@ -87,15 +94,18 @@ impl Beats {
 /// A follower with a small disk would otherwise fill it with the entries that its leaders keep for a third store.
 fn compact_logs_for_followers(worker: &mut WorkerCore, now: Now) {
     let liveness = &worker.shared.store_state.liveness;
-    let stores = liveness.with_large_logs(now.moment);
-    if stores.is_empty() {
+    let shares = liveness.log_shares(now.moment);
+    if shares.is_empty() {
         return;
     }
-    let has_replica_there = |peer: &Peer| {
-        let mut replicas = peer.view().region().peers.iter();
-        replicas.any(|replica| stores.contains(&StoreId(replica.store_id)))
+    let least_share = |peer: &Peer| {
+        let region = peer.view().region();
+        let replicas = region.peers.iter();
+        replicas
+            .filter_map(|replica| shares.get(&StoreId(replica.store_id)).copied())
+            .min()
     };
-    worker.compact_logs(has_replica_there, now);
+    worker.compact_logs(least_share, now);
 }
 
 pub(super) fn on_beat(worker: &WorkerCore, from: StoreId, beat: &Beat, now: Moment) {
@@ -105,9 +115,7 @@ pub(super) fn on_beat(worker: &WorkerCore, from: StoreId, beat: &Beat, now: Mome
         .record_heartbeat(from, beat.boot_id, now);
     store_state.liveness.set_reaches_pd(from, beat.reaches_pd);
     store_state.liveness.set_disk_full(from, beat.is_disk_full);
-    store_state
-        .liveness
-        .set_large_logs(from, beat.has_large_logs);
+    store_state.liveness.set_log_share(from, beat.log_share);
     if beat.wall_ms != 0 {
         store_state
             .wall_clock

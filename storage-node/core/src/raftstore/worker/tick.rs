@@ -37,8 +37,8 @@ impl Ticker {
         self.disk_stalled = stalled;
     }
 
-    pub(super) fn announce_large_logs(&mut self, now: Moment) {
-        self.beats.announce_large_logs(now);
+    pub(super) fn announce_large_logs(&mut self, share: u64, now: Moment) {
+        self.beats.announce_large_logs(share, now);
     }
 
     pub(super) fn begin_shutdown(&mut self) {

@@ -75,12 +75,15 @@ impl WorkerCore {
             .for_each(|region| self.wake(region, now));
     }
 
-    /// Forces the log compaction of some regions.
-    pub(super) fn compact_logs(&mut self, wanted: impl Fn(&Peer) -> bool, now: Now) {
-        for peer in self.peers.values_mut().filter(|peer| wanted(peer)) {
-            peer.compaction.force(now.moment);
+    /// Forces the log compaction of the regions for which `share` returns the bytes that their log may keep.
+    pub(super) fn compact_logs(&mut self, share: impl Fn(&Peer) -> Option<u64>, now: Now) {
+        for peer in self.peers.values_mut() {
+            if let Some(bytes) = share(peer) {
+                peer.compaction.force(bytes, now.moment);
+            }
         }
-        let has_work = |peer: &Peer| wanted(peer) && peer.compaction.has_log_to_compact(&peer.core);
+        let has_work =
+            |peer: &Peer| share(peer).is_some() && peer.compaction.has_log_to_compact(&peer.core);
         self.wake_all(has_work, now);
     }
 

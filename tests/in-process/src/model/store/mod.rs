@@ -277,9 +277,9 @@ impl StoreHost {
             StoreEvent::Flush => {
                 let _ = self.kv.sync();
             }
-            StoreEvent::CompactLogs => {
-                self.broadcast(scheduler, || Input::Store(StoreInput::CompactLogs))
-            }
+            StoreEvent::CompactLogs => self.broadcast(scheduler, || {
+                Input::Store(StoreInput::CompactLogs { share: u64::MAX })
+            }),
             StoreEvent::ChangePeers(region, task) if pd_tasks::lacks_id(&task) => {
                 if let Some(running) = self.runs() {
                     let host = self.process_host(scheduler);
