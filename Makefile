@@ -33,7 +33,11 @@ LONG_JOBS := every_dashboard_metric_moves bank_totals_are_exact_through stalled_
 	snapshot_progress_is the_newest_backup_of_a_deleted no_swap_fails every_package_survives an_encrypted_backup_outlasts \
 	only_the_changes_are the_token_that_the_shell a_stale_survivor random_partitions full_logs_give_way \
 	an_idle_http_connection a_rebalance_shows_its_progress no_backup_from_before cross_a_slow_link \
-	a_million_keys_commit many_short_logs
+	a_million_keys_commit many_short_logs a_changed_account_and a_backup_saves_what_is_not_fenced \
+	replicas_move_to_a_new_store_and_back small_regions_merge_automatically a_keyspace_over_its_quota_refuses \
+	pd_is_rebuilt_with_its_metadata_after_all servers_take_each_others_addresses a_replaced_pd_that_no_store_knows \
+	a_killed_stores_dump_has a_key_that_no_client_has_written pruning_leaves_a_backup_to_its_schedule \
+	a_store_is_ready_and_the_next
 # The simulation's tests that have no list of seeds, so that `make test` has run them in full.
 WITHOUT_SEEDS := checks:: counting:: deaths:: fleet:: watches_are_deterministic
 # The simulation's tests whose other seeds only `make test-long` runs.
