@@ -114,7 +114,11 @@ async fn snapshots_cross_a_slow_link_once() {
     }
     network.slow_down("store-3");
     cluster.add_store();
-    cluster.ctl(&["store", "remove", &cluster.store_id(0).to_string()]);
+    let leaving = cluster.store_id(0).to_string();
+    // PD refuses the removal until the new store has joined.
+    eventually("the removal begins", Duration::from_secs(60), || {
+        cluster.rows(&["store", "remove", &leaving])
+    });
     eventually("the store has left", Duration::from_secs(180), || {
         cluster.stores[0].has_exited().then_some(())
     });
