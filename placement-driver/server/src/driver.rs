@@ -1,7 +1,7 @@
 //! The driver thread, which owns the core's [`Member`].
 //!
 //! Each iteration waits for an input or a tick, unless the scheduler has work. It first handles
-//! requests and Raft messages, and then background work: batched region heartbeats, and a tick or
+//! Raft messages and requests, and then background work: batched region heartbeats, and a tick or
 //! scheduler step. After each of the two it runs the Ready loop, with at most one fsync per round,
 //! and publishes the member's state.
 //!
@@ -108,7 +108,7 @@ impl Driver {
                 next_tick
             };
             self.wait(until);
-            match self.inbox.inputs.try_recv() {
+            match self.inbox.try_recv() {
                 Ok(first) => self.handle_inputs(first)?,
                 Err(TryRecvError::Empty) => {}
                 Err(TryRecvError::Disconnected) => return Ok(()),
@@ -133,6 +133,7 @@ impl Driver {
     /// Blocks until there is input, or until the deadline.
     fn wait(&self, until: Instant) {
         let mut select = Select::new();
+        select.recv(&self.inbox.raft);
         select.recv(&self.inbox.inputs);
         let gathers = self.next_batch.min(until);
         if select.ready_deadline(gathers).is_err() && gathers < until {
@@ -145,7 +146,7 @@ impl Driver {
     /// Handles inputs and runs the Ready loop at once, so that responses do not wait for background
     /// work.
     fn handle_inputs(&mut self, first: Input) -> Result<(), Fatal> {
-        let rest = self.inbox.inputs.try_iter().take(INPUTS_MAX);
+        let rest = std::iter::from_fn(|| self.inbox.try_recv().ok()).take(INPUTS_MAX);
         for (input, now) in timed(std::iter::once(first).chain(rest)) {
             self.member.handle(input, now);
         }

@@ -1,10 +1,10 @@
 //! The handle through which other threads reach the driver.
 //!
-//! Region heartbeats have their own queue, so they do not delay other inputs. When a queue is full,
-//! a request is rejected, a Raft message is dropped, and a heartbeat waits.
+//! Raft's messages have their own queue, so that no request delays them, and region heartbeats have one so that they delay
+//! nothing. When a queue is full, a request is rejected, a Raft message is dropped, and a heartbeat waits.
 
 use crate::metrics::{INBOX_FULL, Metrics};
-use crossbeam::channel::{Receiver, Sender, TrySendError};
+use crossbeam::channel::{Receiver, Sender, TryRecvError, TrySendError};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +65,7 @@ pub struct Permit {
 /// A handle to the driver. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
+    raft: Sender<Input>,
     inbox: Sender<Input>,
     heartbeats: Sender<Input>,
     /// One permit per region heartbeat in flight.
@@ -197,7 +198,7 @@ impl Handle {
 
     /// Delivers a message from another member.
     pub fn raft(&self, envelope: Envelope) {
-        if self.send(Input::Raft(envelope)).is_err() {
+        if put(&self.raft, Input::Raft(envelope)).is_err() {
             self.metrics
                 .dropped_messages
                 .with_label_values(&[INBOX_FULL])
@@ -276,19 +277,30 @@ fn put(inbox: &Sender<Input>, input: Input) -> Result<(), RequestError> {
 
 /// The driver's queues.
 pub struct Inbox {
-    /// The inputs with priority.
+    /// The messages of the other members, which go first.
+    pub raft: Receiver<Input>,
+    /// Requests and all other inputs.
     pub inputs: Receiver<Input>,
     /// Region heartbeats, which a thousand stores may send at once.
     pub heartbeats: Receiver<Input>,
 }
 
+impl Inbox {
+    /// Takes the next input that is not a region heartbeat.
+    pub fn try_recv(&self) -> Result<Input, TryRecvError> {
+        self.raft.try_recv().or_else(|_| self.inputs.try_recv())
+    }
+}
+
 /// Creates the queues, which must exist before the transport.
 pub fn inbox(metrics: &Metrics) -> (Handle, Inbox, watch::Sender<State>) {
+    let (raft, messages) = crossbeam::channel::bounded(INBOX);
     let (inbox, inputs) = crossbeam::channel::bounded(INBOX);
     let (sender, reports) = crossbeam::channel::bounded(INBOX);
     let (state, watched) = watch::channel(State::default());
     (
         Handle {
+            raft,
             inbox,
             heartbeats: sender,
             permits: Arc::new(Semaphore::new(INBOX)),
@@ -296,6 +308,7 @@ pub fn inbox(metrics: &Metrics) -> (Handle, Inbox, watch::Sender<State>) {
             metrics: metrics.clone(),
         },
         Inbox {
+            raft: messages,
             inputs,
             heartbeats: reports,
         },
@@ -316,6 +329,18 @@ mod tests {
             handle.raft(Envelope::default());
         }
         let dropped = metrics.dropped_messages.with_label_values(&[INBOX_FULL]);
-        assert_eq!((queues.inputs.len(), dropped.get()), (INBOX, 2));
+        assert_eq!((queues.raft.len(), dropped.get()), (INBOX, 2));
+    }
+
+    #[test]
+    fn a_raft_message_passes_a_full_queue_of_requests() {
+        let metrics = Metrics::new(&MetricRegistry::new("yadkv_test")).expect("new names");
+        let (handle, queues, _) = inbox(&metrics);
+        for _ in 0..INBOX {
+            drop(handle.request(PdRequest::Tso(Default::default())));
+        }
+        handle.raft(Envelope::default());
+        assert!(matches!(queues.try_recv(), Ok(Input::Raft(_))));
+        assert!(matches!(queues.try_recv(), Ok(Input::Request(..))));
     }
 }

@@ -12,6 +12,7 @@ use tonic::Status;
 use yadkv_access::quota::Bucket;
 use yadkv_access_server::{PerTenant, Principal};
 use yadkv_fair::{Budget, Resource};
+use yadkv_placement_core::service::query::regions::regions_visited;
 use yadkv_proto::api::PdRequest;
 use yadkv_proto::ts::Ts;
 
@@ -22,7 +23,7 @@ const TIMESTAMPS_PER_SECOND: f64 = 4_096_000.0;
 /// A larger request is invalid, and gets its error without a delay.
 const COUNT_MAX: u32 = Ts::PER_MS as u32;
 
-/// The number of all connections' requests in the driver, which leaves half of its queue to Raft.
+/// The number of all connections' requests in the driver, which leaves half of its queue to the member's own inputs.
 const QUEUED_MAX: usize = 8192;
 /// The amount of a request in the budget. It is too large to be granted beyond the budget.
 const REQUEST_AMOUNT: usize = 16 << 10;
@@ -45,16 +46,7 @@ impl Default for Shares {
 }
 
 fn amount_of(request: &PdRequest) -> usize {
-    let of_limit = |limit: i32| {
-        let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
-        limit.unwrap_or(usize::MAX)
-    };
-    let regions = match request {
-        PdRequest::ScanRegions(scan) => of_limit(scan.limit),
-        PdRequest::BatchScanRegions(scan) => of_limit(scan.limit).max(scan.ranges.len()),
-        PdRequest::QueryRegion(query) => query.keys.len() + query.prev_keys.len() + query.ids.len(),
-        _ => 0,
-    };
+    let regions = regions_visited(request);
     (1 + regions / REGIONS_PER_REQUEST).min(SCAN_REQUESTS_MAX) * REQUEST_AMOUNT
 }
 

@@ -17,7 +17,7 @@ pub(crate) use visible::VisibleMap;
 
 use super::QueryContext;
 use std::sync::Arc;
-use yadkv_proto::api::{GetPrevRegion, GetPrevRegionResponse, GetRegionById};
+use yadkv_proto::api::{GetPrevRegion, GetPrevRegionResponse, GetRegionById, PdRequest};
 use yadkv_proto::codec;
 use yadkv_proto::extensionpb::WriteIdSupport;
 use yadkv_proto::id::RegionId;
@@ -161,6 +161,16 @@ fn do_ranges_ascend(ranges: &[pdpb::KeyRange]) -> bool {
 fn too_many_lookups(ctx: &QueryContext<'_>) -> Option<ResponseHeader> {
     let reason = format!("a request may look up {LOOKUPS_MAX} keys, ids or ranges: send several");
     ctx.error(ErrorType::Unknown, reason)
+}
+
+/// Returns the most regions that a lookup of several can visit, and 0 for any other request.
+pub fn regions_visited(request: &PdRequest) -> usize {
+    match request {
+        PdRequest::ScanRegions(scan) => limit(scan.limit),
+        PdRequest::BatchScanRegions(scan) => limit(scan.limit).max(scan.ranges.len()),
+        PdRequest::QueryRegion(query) => query.keys.len() + query.prev_keys.len() + query.ids.len(),
+        _ => 0,
+    }
 }
 
 fn limit(limit: i32) -> usize {
