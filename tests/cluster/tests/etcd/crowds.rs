@@ -247,7 +247,10 @@ async fn writers_do_not_outrun_the_cleaner() {
             // Together they write four times the limit.
             for _ in 0..320 {
                 let puts = (0..128).map(|number| etcd::put(etcd::key(128 * writer + number), 0));
-                etcd.txn(puts).await.unwrap();
+                // On a busy machine the cleaner slows the writers to an overload. Running out of memory is another error.
+                while let Err(error) = etcd.txn(puts.clone()).await {
+                    assert_eq!(error.message(), "etcdserver: too many requests");
+                }
             }
         }
     });
