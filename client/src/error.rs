@@ -31,7 +31,7 @@ pub(crate) fn quote(key: &[u8]) -> String {
     }
 }
 
-/// A transaction's error that was converted from [`Error::OutcomeUnknown`] does not know its time.
+/// A timestamp request that the client itself refuses has not waited.
 fn after(waited: Duration) -> String {
     if waited.is_zero() {
         String::new()

@@ -138,9 +138,8 @@ impl Tso {
     pub(crate) async fn timestamp(self: &Arc<Self>) -> Result<Timestamp> {
         // The drain task usually replies in time, with the cause. It does not if the caller has queued behind a block
         // that fails, or if nobody runs the task.
-        let mut overdue = self
-            .runtime
-            .sleep(self.options.timeout.saturating_add(GRACE));
+        let patience = self.options.timeout.saturating_add(GRACE);
+        let mut overdue = self.runtime.sleep(patience);
         for _ in 0..DRAINS_MAX {
             match select(self.enqueue()?, &mut overdue).await {
                 Either::Left((Ok(result), _)) => return result,
@@ -148,11 +147,11 @@ impl Tso {
                 Either::Left((Err(oneshot::Canceled), _)) => {}
                 Either::Right(_) => {
                     let last = self.state.lock().last_error.clone();
-                    return Err(last.unwrap_or_else(|| self.unavailable(STALLED)));
+                    return Err(last.unwrap_or_else(|| self.unavailable(STALLED, patience)));
                 }
             }
         }
-        Err(self.unavailable("the client is shutting down"))
+        Err(self.unavailable("the client is shutting down", Duration::ZERO))
     }
 
     /// Joins the queue, and starts a task for it unless there is one.
@@ -161,7 +160,7 @@ impl Tso {
         let start = {
             let mut state = self.state.lock();
             if state.waiting.len() >= WAITING_MAX {
-                return Err(self.unavailable("too many tasks wait for timestamps"));
+                return Err(self.unavailable("too many tasks wait for timestamps", Duration::ZERO));
             }
             state.waiting.push_back(reply);
             !std::mem::replace(&mut state.is_draining, true)
@@ -192,10 +191,10 @@ impl Tso {
         Ok(Timestamp::from_version(ts.saturating_sub(ts_delta(rest))))
     }
 
-    fn unavailable(&self, last: &str) -> Error {
+    fn unavailable(&self, last: &str, waited: Duration) -> Error {
         Error::Unavailable {
             call: CALL,
-            waited: Duration::ZERO,
+            waited,
             attempts: 0,
             last: last.to_owned(),
         }

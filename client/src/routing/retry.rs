@@ -28,6 +28,8 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(10);
 const RESERVE_MAX: Duration = Duration::from_millis(500);
 /// The bytes of finished requests and responses that give a call one more second.
 const BYTES_PER_SECOND_MIN: usize = 100 << 10;
+/// The work of a key apart from its bytes.
+const ITEM_BYTES: usize = 100;
 
 // ANCHOR: effect
 /// The consequence of executing a request twice.
@@ -259,8 +261,8 @@ impl RetryBudget {
     }
 
     /// Extends the deadline for finished work, to at most a whole timeout from now. A small call earns nothing.
-    pub(super) fn earn(&mut self, bytes: usize, options: &Options) {
-        self.credit += bytes;
+    pub(crate) fn earn(&mut self, items: usize, bytes: usize, options: &Options) {
+        self.credit += items * ITEM_BYTES + bytes;
         let earned = Duration::from_secs((self.credit / BYTES_PER_SECOND_MIN) as u64);
         self.credit %= BYTES_PER_SECOND_MIN;
         let latest = self.runtime.now().after(options.timeout);
@@ -383,8 +385,9 @@ impl RetryBudget {
         self.backoff(retry).await
     }
 
-    /// Takes over the last failure of a step, such as the lock for which it has waited.
-    pub(crate) fn adopt_cause(&mut self, step: &Self) {
+    /// Takes over the time that a step has earned, and its last failure, such as the lock for which it has waited.
+    pub(crate) fn adopt(&mut self, step: &Self) {
+        self.deadline = self.deadline.max(step.deadline);
         if !step.last.is_empty() {
             self.last.clone_from(&step.last);
         }
@@ -481,6 +484,23 @@ impl RetryBudget {
             waited: self.runtime.now().since(self.started),
             attempts,
             last,
+        }
+    }
+
+    /// Converts `OutcomeUnknown` to `Unavailable`, for requests that cannot commit a transaction by themselves.
+    pub(crate) fn without_effect(&self, error: Error) -> Error {
+        match error {
+            Error::OutcomeUnknown {
+                call,
+                attempts,
+                last,
+            } => Error::Unavailable {
+                call,
+                waited: self.elapsed(),
+                attempts,
+                last,
+            },
+            error => error,
         }
     }
 

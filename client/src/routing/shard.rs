@@ -24,8 +24,6 @@ const SHARD_BYTES_MAX: usize = 512 * 1024;
 /// throughput for the latency of other clients.
 const LARGE_TXN_BYTES: usize = 8 << 20;
 const LARGE_TXN_SHARD_BYTES: usize = 32 * 1024;
-/// The work of an item apart from its bytes.
-const ITEM_BYTES: usize = 100;
 /// The factor by which the shards of a read shrink after a response was too large.
 const SHRINK_FACTOR: usize = 4;
 
@@ -151,9 +149,9 @@ impl Router {
                         let own = RetryBudget::clone(&whole.lock());
                         let (items, result) = self.send_shard(own, shard, &make, on_known).await;
                         if has_several && let Ok(response) = &result {
-                            let sent = items.iter().map(|item| ITEM_BYTES + item.bytes());
-                            let bytes = sent.sum::<usize>() + response.encoded_len();
-                            whole.lock().earn(bytes, &self.options);
+                            let sent: usize = items.iter().map(Item::bytes).sum();
+                            let bytes = sent + response.encoded_len();
+                            whole.lock().earn(items.len(), bytes, &self.options);
                         }
                         tried.push((items, result));
                         // The region's remaining shards would fail for the same reason.

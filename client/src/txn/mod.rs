@@ -44,7 +44,7 @@ pub use run::Committed;
 pub use snapshot::Snapshot;
 pub use transaction::Transaction;
 
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::key::{Prefix, owned};
 use crate::keyspace::Keyspace;
 #[cfg(feature = "internal")]
@@ -350,23 +350,5 @@ impl Shared {
 
     fn user_key(&self, key: Bytes) -> Bytes {
         self.router.keyspace.user_key(key).unwrap_or_default()
-    }
-}
-
-/// Converts `OutcomeUnknown` to `Unavailable`, for requests that cannot commit the transaction by
-/// themselves.
-fn without_effect(error: Error) -> Error {
-    match error {
-        Error::OutcomeUnknown {
-            call,
-            attempts,
-            last,
-        } => Error::Unavailable {
-            call,
-            waited: Duration::ZERO,
-            attempts,
-            last,
-        },
-        error => error,
     }
 }

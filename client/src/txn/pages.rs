@@ -1,13 +1,14 @@
 //! Reads a range of a snapshot page by page, and resolves the locks in it.
 
+use super::TransactionResult;
+use super::lock_resolver::{Others, is_huge};
 use super::snapshot::Snapshot;
-use super::{TransactionResult, without_effect};
 use crate::cursor::{Cursor, PAGE_BYTES, PAGE_ROWS};
 use crate::error::Error;
 use crate::raw::ScanOptions;
 use crate::routing::expect;
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::kvrpcpb::{KvPair, ScanRequest, ScanResponse};
+use yadkv_proto::kvrpcpb::{KvPair, LockInfo, ScanRequest, ScanResponse};
 
 pub(super) const CALL: &str = "transaction scan";
 
@@ -69,13 +70,24 @@ impl Pages {
                     self.cursor.shrink_page(limit);
                     continue;
                 }
-                sent => sent.map_err(without_effect)?,
+                sent => sent.map_err(|error| budget.without_effect(error))?,
             };
             let mut response: ScanResponse = expect(&budget, response)?;
+            let first_lock = response.pairs.iter().position(|pair| pair.error.is_some());
             // TiKV reports an in-memory lock for the whole request, and a stored one in place of its pair.
-            let first_error = response.pairs.first().and_then(|pair| pair.error.clone());
-            if let Some(error) = response.error.take().or(first_error) {
-                self.snapshot.handle_key_error(&mut budget, *error).await?;
+            let of_pair = first_lock.and_then(|position| {
+                let error = response.pairs[position].error.as_ref()?;
+                // Ending the page at each of a huge transaction's locks would resolve only a few in each request.
+                let is_abandoned = |lock: &LockInfo| is_huge(lock) && shared.has_ended(lock);
+                let goes_first = position == 0 || error.locked.as_deref().is_some_and(is_abandoned);
+                goes_first.then(|| error.clone())
+            });
+            if let Some(error) = response.error.take().or(of_pair) {
+                let of_pairs = response.pairs.into_iter().filter_map(|pair| pair.error);
+                let errors = Vec::from_iter(of_pairs.map(|error| *error));
+                self.snapshot
+                    .handle_key_error(&mut budget, *error, Others::Listed(&errors))
+                    .await?;
                 continue;
             }
             if response.is_full {
@@ -83,7 +95,6 @@ impl Pages {
             }
             // The page ends before its first lock. Reading it again could take for ever, because a snapshot
             // remembers only so many pushed transactions.
-            let first_lock = response.pairs.iter().position(|pair| pair.error.is_some());
             if let Some(locked) = first_lock {
                 response.pairs.truncate(locked);
                 limit = locked;

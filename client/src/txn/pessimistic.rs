@@ -18,9 +18,10 @@
 use super::buffer::Ending;
 use super::change::Change;
 use super::commit::{HEARTBEAT_INTERVAL, Pushes, heartbeat, ttl_ms};
+use super::lock_resolver::Others;
 use super::locks::Locks;
 use super::transaction::Inner;
-use super::{Isolation, Transaction, TransactionError, TransactionResult, without_effect};
+use super::{Isolation, Transaction, TransactionError, TransactionResult};
 use crate::error::Error;
 use crate::planted::{self, Planted};
 use crate::routing::retry::Effect;
@@ -39,6 +40,8 @@ const CALL: &str = "transaction lock";
 const STORE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A store ends a wait only at its next tick, so a shorter one could outlast the attempt.
 const STORE_WAIT_MIN: Duration = Duration::from_millis(150);
+/// The lock requests that one call has in flight. Each has its own timeout, which must not pass behind all the others.
+const LOCKS_AT_ONCE: usize = 256;
 pub(super) const NO_WAIT: i64 = -1;
 
 impl Transaction {
@@ -81,7 +84,9 @@ impl Transaction {
         // The primary is locked before the keys that refer to it.
         if let Some((first, others)) = keys.split_first() {
             self.acquire_lock(first).await?;
-            try_join_all(others.iter().map(|key| self.acquire_lock(key))).await?;
+            for keys in others.chunks(LOCKS_AT_ONCE) {
+                try_join_all(keys.iter().map(|key| self.acquire_lock(key))).await?;
+            }
         }
         Ok(())
     }
@@ -230,7 +235,8 @@ impl Inner {
             };
             let sent_at = shared.router.runtime.now();
             let sent = shared.point(&mut budget, key, |context| request(context).into());
-            let response: PessimisticLockResponse = sent.await.map_err(without_effect)?;
+            let response: PessimisticLockResponse =
+                sent.await.map_err(|error| budget.without_effect(error))?;
             // The store has done the waiting. A long backoff would only let younger transactions pass.
             if waits && shared.router.runtime.now().since(sent_at) >= wait {
                 budget.reset_backoff(options);
@@ -243,9 +249,9 @@ impl Inner {
                     }));
                 };
                 shared
-                    .resolve_or_wait(&mut budget, lock, 0)
+                    .resolve_or_wait(&mut budget, lock, Others::NONE, 0)
                     .await
-                    .map_err(without_effect)?;
+                    .map_err(|error| budget.without_effect(error))?;
             }
             if let Some(result) = response.results.into_iter().find(|_| is_granted) {
                 let since = result.locked_with_conflict_ts.max(start);

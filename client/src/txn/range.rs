@@ -1,6 +1,6 @@
 //! Calls on whole ranges of transactional keys.
 
-use super::lock_resolver::Resolution;
+use super::lock_resolver::{Others, Resolution, resolves_others};
 use super::{Snapshot, TransactionClient, TransactionError, TransactionResult};
 use crate::cursor::Cursor;
 use crate::error::{Error, Result};
@@ -143,15 +143,19 @@ impl TransactionClient {
 
     /// Resolves locks until one makes it wait, and backs off after a conflict.
     async fn clear_obstacles(&self, budget: &mut RetryBudget, errors: Vec<KeyError>) -> Result<()> {
-        for error in errors {
+        for error in &errors {
             if let Some(lock) = &error.locked {
-                if self.shared.resolve_or_wait(budget, lock, 0).await? == Resolution::Alive {
+                let others = Others::Listed(&errors);
+                let resolution = self.shared.resolve_or_wait(budget, lock, others, 0).await?;
+                // Many of the remaining locks may be gone, and the next attempt lists the rest.
+                if resolution == Resolution::Alive || resolves_others(lock) {
                     break;
                 }
                 continue;
             }
-            match TransactionError::of(CALL, error, &Bytes::new(), |key| self.shared.user_key(key))
-            {
+            match TransactionError::of(CALL, error.clone(), &Bytes::new(), |key| {
+                self.shared.user_key(key)
+            }) {
                 TransactionError::Client(error) => return Err(error),
                 error => {
                     budget

@@ -6,9 +6,9 @@
 //! Consumers that start together all ask for the same first key, and would then all ask for the second. Each lock takes a
 //! Raft round, so one that has lost a race continues at a random key of its window.
 
-use super::lock_resolver::{Caller, Resolution, has_expired};
+use super::lock_resolver::{Caller, Others, Resolution, has_expired};
 use super::pessimistic::{NO_WAIT, keep_alive};
-use super::{Transaction, TransactionError, TransactionResult, without_effect};
+use super::{Transaction, TransactionError, TransactionResult};
 use crate::cursor::{Cursor, PAGE_BYTES, PAGE_ROWS};
 use crate::key::Prefix;
 use crate::planted::{self, Planted};
@@ -206,7 +206,8 @@ impl Transaction {
         let mut expires_ms = 0;
         let value = loop {
             let sent = shared.point(&mut budget, key, |context| request(context).into());
-            let mut response: PessimisticLockResponse = sent.await.map_err(without_effect)?;
+            let mut response: PessimisticLockResponse =
+                sent.await.map_err(|error| budget.without_effect(error))?;
             let Some(error) = response.errors.pop() else {
                 expires_ms = response.expires_ms.pop().unwrap_or(0);
                 break response
@@ -217,9 +218,11 @@ impl Transaction {
             match &error.locked {
                 Some(lock) if has_expired(lock, version) => {
                     let resolution = shared
-                        .try_resolve(&mut budget, lock, Caller::Transaction(0))
+                        .try_resolve(&mut budget, lock, Others::NONE, Caller::Transaction(0))
                         .await;
-                    if resolution.map_err(without_effect)? != Resolution::Resolved {
+                    if resolution.map_err(|error| budget.without_effect(error))?
+                        != Resolution::Resolved
+                    {
                         break None;
                     }
                 }

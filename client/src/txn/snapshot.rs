@@ -3,9 +3,9 @@
 //! A lock may belong to a transaction that commits at or below the snapshot's timestamp, so a read
 //! that encounters one resolves it and retries.
 
-use super::lock_resolver::{Resolution, SMALL_TXN_KEYS};
+use super::lock_resolver::{Others, Resolution, resolves_others};
 use super::lock_wait::LockWaiter;
-use super::{Shared, TransactionError, TransactionResult, without_effect};
+use super::{Shared, TransactionError, TransactionResult};
 use crate::planted::{self, Planted};
 use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
@@ -163,7 +163,10 @@ impl Snapshot {
                         ..KvPair::default()
                     }));
                 }
-                Some(error) => self.handle_key_error(&mut budget, *error).await?,
+                Some(error) => {
+                    self.handle_key_error(&mut budget, *error, Others::NONE)
+                        .await?
+                }
             }
         }
     }
@@ -222,12 +225,17 @@ impl Snapshot {
             let sent = router.send_all(&mut round, asked, request, &|_, _| {});
             let mut errors = Vec::new();
             for (asked, answer) in sent.await? {
+                let bytes = answer.encoded_len();
                 let response: BatchGetResponse = expect(&budget, answer)?;
                 // TiKV reports an in-memory lock for the whole request, and then returns no pair.
                 if let Some(error) = response.error {
                     keys.extend(asked);
                     errors.push(*error);
                     continue;
+                }
+                // A large batch must have time left for the locks that it meets late.
+                if response.pairs.iter().all(|pair| pair.error.is_none()) {
+                    budget.earn(asked.len(), bytes, &router.options);
                 }
                 for mut pair in response.pairs {
                     let Some(error) = pair.error.take() else {
@@ -254,17 +262,20 @@ impl Snapshot {
     ) -> TransactionResult<()> {
         errors.sort_by_key(|error| error.locked.is_some());
         let mut dealt_with = BTreeSet::new();
-        for error in errors {
+        for error in &errors {
             let Some(lock) = &error.locked else {
-                return Err(self.failed(budget.call, error));
+                return Err(self.failed(budget.call, error.clone()));
             };
             if dealt_with.contains(&lock.lock_version) {
                 continue;
             }
-            match self.handle_lock(budget, lock).await? {
+            match self
+                .handle_lock(budget, lock, Others::Listed(&errors))
+                .await?
+            {
                 Resolution::Alive => break,
                 // A small transaction is resolved key by key.
-                Resolution::Resolved if lock.txn_size <= SMALL_TXN_KEYS => {}
+                Resolution::Resolved if !resolves_others(lock) => {}
                 Resolution::Resolved | Resolution::Pushed => {
                     dealt_with.insert(lock.lock_version);
                 }
@@ -278,11 +289,12 @@ impl Snapshot {
         &self,
         budget: &mut RetryBudget,
         error: KeyError,
+        others: Others<'_>,
     ) -> TransactionResult<()> {
         let Some(lock) = &error.locked else {
             return Err(self.failed(budget.call, error));
         };
-        self.handle_lock(budget, lock).await?;
+        self.handle_lock(budget, lock, others).await?;
         Ok(())
     }
 
@@ -290,15 +302,16 @@ impl Snapshot {
         &self,
         budget: &mut RetryBudget,
         lock: &LockInfo,
+        others: Others<'_>,
     ) -> TransactionResult<Resolution> {
         if let Some(waiter) = self.validates {
-            return self.yield_to(budget, lock, waiter).await;
+            return self.yield_to(budget, lock, others, waiter).await;
         }
         let resolution = self
             .shared
-            .resolve_or_wait(budget, lock, self.timestamp.version())
+            .resolve_or_wait(budget, lock, others, self.timestamp.version())
             .await
-            .map_err(without_effect)?;
+            .map_err(|error| budget.without_effect(error))?;
         if resolution == Resolution::Pushed {
             let mut pushed = self.pushed.lock();
             if pushed.len() >= PUSHED_MAX {
@@ -315,10 +328,11 @@ impl Snapshot {
         &self,
         budget: &mut RetryBudget,
         lock: &LockInfo,
+        others: Others<'_>,
         waiter: LockWaiter,
     ) -> TransactionResult<Resolution> {
-        let resolution = self.shared.resolve_or_wait(budget, lock, 0).await;
-        let resolution = resolution.map_err(without_effect)?;
+        let resolution = self.shared.resolve_or_wait(budget, lock, others, 0).await;
+        let resolution = resolution.map_err(|error| budget.without_effect(error))?;
         if resolution == Resolution::Alive && budget.elapsed() >= waiter.limit(lock) {
             let key = self.shared.user_key(lock.key.clone());
             return Err(TransactionError::Conflict { key });

@@ -1,6 +1,8 @@
 //! Transactions on real processes: through the CLI, while stores are killed, and with clients that
 //! die during a commit.
 
+use futures::TryStreamExt;
+use rustix::process::Signal;
 use std::io::Write;
 use std::process::Stdio;
 use std::sync::Arc;
@@ -8,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use tonic::transport::Channel;
-use yadkv_client::{Client, Options, TransactionClient, TransactionError};
+use yadkv_client::{Client, Error, Options, ScanOptions, TransactionClient, TransactionError};
 use yadkv_proto::kvrpcpb::{ApiVersion, CommitRequest, Context, Mutation, PrewriteRequest};
 use yadkv_proto::tikvpb::tikv_client::TikvClient;
 use yadkv_test_kit::backup::txn_pairs;
@@ -270,14 +272,9 @@ async fn blind_writes_that_arrive_in_reverse_commit_in_turn() {
     cluster.assert_no_crashes();
 }
 
-/// The locks of a large transaction are resolved in bulk instead of one by one.
-#[tokio::test(flavor = "multi_thread")]
-async fn locks_of_a_large_transaction_are_resolved_in_bulk() {
-    let cluster = Cluster::start(&[]);
-    let client = Client::connect(cluster.endpoints.clone(), Options::default());
-    let client = client.await.unwrap();
-    let (mut tikv, context) = connect_to_leader(&client, b"x\0\0\0k").await;
-    let keys: Vec<String> = (0..400).map(|number| format!("k{number:03}")).collect();
+/// Leaves the locks of a transaction whose client has died after it committed the first key.
+async fn abandon_after_commit(client: &Client, keys: &[String]) {
+    let (mut tikv, context) = connect_to_leader(client, b"x\0\0\0k").await;
     let stored = |key: &String| bytes::Bytes::from(format!("x\0\0\0{key}"));
     let start_version = client.timestamp().await.unwrap().version();
     let locked = tikv.kv_prewrite(PrewriteRequest {
@@ -293,7 +290,7 @@ async fn locks_of_a_large_transaction_are_resolved_in_bulk() {
         primary_lock: stored(&keys[0]),
         start_version,
         lock_ttl: 3000,
-        txn_size: 400,
+        txn_size: keys.len() as u64,
         ..Default::default()
     });
     assert_eq!(locked.await.unwrap().into_inner().errors, []);
@@ -305,21 +302,98 @@ async fn locks_of_a_large_transaction_are_resolved_in_bulk() {
         ..Default::default()
     });
     assert_eq!(committed.await.unwrap().into_inner().error, None);
+}
+
+fn resolve_calls(cluster: &Cluster) -> f64 {
+    let name = "yadkv_store_request_seconds_count{call=\"KvResolveLock\"} ";
+    cluster.metric(name).unwrap()
+}
+
+/// The locks of a large transaction are resolved in bulk instead of one by one.
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_of_a_large_transaction_are_resolved_in_bulk() {
+    let cluster = Cluster::start(&[]);
+    let client = regions::connect(&cluster).await;
+    let keys: Vec<String> = (0..400).map(|number| format!("k{number:03}")).collect();
+    abandon_after_commit(&client, &keys).await;
 
     let next = client.transactions().begin().await.unwrap();
     for key in keys {
         next.put(key, "alive").unwrap();
     }
     next.commit().await.unwrap();
-    let ended = |status: &String| {
-        let (_, page) = yadkv_test_kit::http::page(status, "/metrics").unwrap();
-        let name = "yadkv_store_request_seconds_count{call=\"KvResolveLock\"} ";
-        let count = page.lines().find_map(|line| line.strip_prefix(name));
-        count.unwrap().parse::<u64>().unwrap()
-    };
-    let calls: u64 = cluster.status.iter().map(ended).sum();
+    let calls = resolve_calls(&cluster);
     // Allow a few calls per prewrite batch.
-    assert!((1..20).contains(&calls), "{calls}");
+    assert!((1.0..20.0).contains(&calls), "{calls}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_resolves_only_those_locks_of_a_huge_transaction_that_are_in_its_way() {
+    const PART: usize = 2000;
+    let cluster = Cluster::start(&["schedule.balance_leaders=false"]);
+    let client = regions::connect(&cluster).await;
+    let transactions = client.transactions();
+    let keys = Vec::from_iter((0..5 * PART).map(|number| format!("k{number:05}")));
+    // Committed keys lie between the locks that the scan meets.
+    let earlier = transactions.begin().await.unwrap();
+    for key in &keys[2 * PART..3 * PART] {
+        earlier.put(format!("{key}+"), "dead").unwrap();
+    }
+    earlier.commit().await.unwrap();
+    transactions.wait_for_background(WAIT).await.unwrap();
+    abandon_after_commit(&client, &keys).await;
+    let locks = async || client.admin().locks(usize::MAX).await.unwrap().len();
+
+    let found = transactions.get(&keys[1]).await.unwrap();
+    assert_eq!(found.unwrap(), "dead");
+    assert_eq!(locks().await, 5 * PART - 2);
+
+    let next = transactions.begin().await.unwrap();
+    let values = next.batch_get(&keys[PART..2 * PART]).await.unwrap();
+    assert!(values == vec![Some("dead".into()); PART]);
+    assert_eq!(locks().await, 4 * PART - 2);
+
+    let pairs = next.scan(&keys[2 * PART], &keys[3 * PART], ScanOptions::default());
+    let pairs: Vec<_> = pairs.try_collect().await.unwrap();
+    assert_eq!(pairs.len(), 2 * PART);
+    assert!(pairs.iter().all(|pair| pair.value == "dead"));
+    assert_eq!(locks().await, 3 * PART - 2);
+
+    let writer = transactions.begin().await.unwrap();
+    for key in &keys[3 * PART..4 * PART] {
+        writer.put(key, "alive").unwrap();
+    }
+    writer.commit().await.unwrap();
+    transactions.wait_for_background(WAIT).await.unwrap();
+    assert_eq!(locks().await, 2 * PART - 2);
+    let calls = resolve_calls(&cluster);
+    assert!(calls < 100.0, "{calls}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_request_that_times_out_says_how_long_it_has_waited() {
+    let cluster = Cluster::start(&[]);
+    let options = Options {
+        timeout: Duration::from_secs(4),
+        ..Options::default()
+    };
+    let client = Client::connect(cluster.endpoints.clone(), options);
+    let transactions = client.await.unwrap().transactions();
+    regions::connect(&cluster)
+        .await
+        .transactions()
+        .get("k")
+        .await
+        .unwrap();
+    let transaction = transactions.begin().await.unwrap();
+    for store in &cluster.stores {
+        store.signal(Signal::STOP);
+    }
+    let error = transaction.get_for_update("k").await.unwrap_err();
+    let TransactionError::Client(Error::Unavailable { waited, .. }) = error else {
+        panic!("{error}");
+    };
+    assert!(waited >= Duration::from_secs(2), "{waited:?}");
 }
 
 /// Sends handcrafted requests with future timestamps, and checks the output of `ctl locks` and

@@ -43,7 +43,7 @@ use super::expiry;
 use super::locks::Locks;
 use super::read_set::ReadSet;
 use super::transaction::{Inner, Origin, Transaction};
-use super::{Isolation, Shared, TransactionError, TransactionResult, without_effect};
+use super::{Isolation, Shared, TransactionError, TransactionResult};
 use crate::error::{Error, quote};
 use crate::planted::{self, Planted};
 use crate::routing::expect;
@@ -497,7 +497,7 @@ impl Committer {
                 self.reached.on_known(sent, response)
             };
             let sent = router.send_together(budget, mutations, limits, make, &on_known);
-            let Some(answer) = sent.await.map_err(without_effect)? else {
+            let Some(answer) = sent.await.map_err(|error| budget.without_effect(error))? else {
                 return Ok(OnePhase::DoesNotFit);
             };
             let response: PrewriteResponse = expect(budget, answer)?;

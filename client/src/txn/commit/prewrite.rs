@@ -4,9 +4,9 @@ use super::{Committer, PREWRITE, blind, ttl_ms};
 use crate::planted::{self, Planted};
 use crate::routing::expect;
 use crate::routing::retry::RetryBudget;
-use crate::txn::lock_resolver::{Resolution, SMALL_TXN_KEYS, has_expired};
+use crate::txn::lock_resolver::{Others, Resolution, has_expired, resolves_others};
 use crate::txn::lock_wait::LockWaiter;
-use crate::txn::{TransactionError, TransactionResult, without_effect};
+use crate::txn::{TransactionError, TransactionResult};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -59,7 +59,7 @@ impl Committer {
             // The prewrites may have extended the deadline.
             others = others.within(budget);
             let mut again = Vec::new();
-            for (sent, answer) in sent.map_err(without_effect)? {
+            for (sent, answer) in sent.map_err(|error| budget.without_effect(error))? {
                 let response: PrewriteResponse = expect(budget, answer)?;
                 if response.errors.is_empty() {
                     times.push(response.min_commit_ts)
@@ -116,12 +116,12 @@ impl Committer {
         is_one_phase: bool,
     ) -> TransactionResult<()> {
         let mut dealt_with = BTreeSet::new();
-        for error in errors {
+        for error in &errors {
             let Some(lock) = &error.locked else {
                 let user_key = |key| self.shared.user_key(key);
                 return Err(TransactionError::of(
                     PREWRITE,
-                    error,
+                    error.clone(),
                     &self.primary,
                     user_key,
                 ));
@@ -139,10 +139,10 @@ impl Committer {
             }
             let resolution = self
                 .shared
-                .resolve_or_wait(budget, lock, 0)
+                .resolve_or_wait(budget, lock, Others::Listed(&errors), 0)
                 .await
-                .map_err(without_effect)?;
-            prewrites.adopt_cause(budget);
+                .map_err(|error| budget.without_effect(error))?;
+            prewrites.adopt(budget);
             if resolution == Resolution::Alive
                 && may_give_up
                 && budget.elapsed() >= self.wait_limit(lock, is_one_phase)
@@ -151,7 +151,7 @@ impl Committer {
             }
             // The errors come from one region, where a large transaction is resolved all at once. A
             // live transaction needs only one backoff.
-            if resolution != Resolution::Resolved || lock.txn_size > SMALL_TXN_KEYS {
+            if resolution != Resolution::Resolved || resolves_others(lock) {
                 dealt_with.insert(lock.lock_version);
             }
         }

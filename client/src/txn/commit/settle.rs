@@ -10,7 +10,7 @@ use crate::planted::{self, Planted};
 use crate::routing::retry::RetryBudget;
 use crate::tso::Timestamp;
 use crate::txn::outcome::{CommitOutcome, CommitToken};
-use crate::txn::{TransactionError, TransactionResult, without_effect};
+use crate::txn::{TransactionError, TransactionResult};
 
 impl Committer {
     /// Returns the result of a commit whose prewrites were able to commit it, and have ended with `error`.
@@ -52,7 +52,7 @@ impl Committer {
         let last = match (decided, error) {
             (Ok(CommitOutcome::Committed(commit)), _) => return Ok(commit),
             (Ok(CommitOutcome::Aborted), TransactionError::Client(error)) => {
-                return Err(without_effect(error).into());
+                return Err(requests.without_effect(error).into());
             }
             (Ok(CommitOutcome::Aborted), error) => return Err(error),
             (Ok(CommitOutcome::TooOldToKnow), _) => {

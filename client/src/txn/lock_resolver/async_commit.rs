@@ -19,12 +19,12 @@
 
 use super::resolve_request;
 #[cfg(feature = "internal")]
-use super::{Caller, Resolution};
+use super::{Caller, Others, Resolution};
 use crate::error::{Error, Result};
 use crate::routing::retry::{Effect, RetryBudget};
+use crate::txn::Shared;
 #[cfg(feature = "internal")]
 use crate::txn::TransactionClient;
-use crate::txn::{Shared, without_effect};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
@@ -207,7 +207,7 @@ impl Shared {
             .await;
         let mut locks = Vec::new();
         let mut ended = None;
-        for (keys, answer) in sent.map_err(without_effect)? {
+        for (keys, answer) in sent.map_err(|error| budget.without_effect(error))? {
             let response: CheckSecondaryLocksResponse = crate::routing::expect(&budget, answer)?;
             if let Some(error) = response.error {
                 return Err(budget.refused(format!("cannot check the secondary locks: {error:?}")));
@@ -233,7 +233,9 @@ impl TransactionClient {
     /// Makes one attempt to resolve a lock for a store, whose other clients may not know how. A live transaction is left alone.
     pub async fn settle(&self, lock: LockInfo) -> Result<()> {
         let mut budget = self.shared.router.budget(CALL, Effect::Checked);
-        let attempt = self.shared.try_resolve(&mut budget, &lock, Caller::Store);
+        let attempt = self
+            .shared
+            .try_resolve(&mut budget, &lock, Others::Unknown, Caller::Store);
         attempt.await.map(drop)
     }
 
@@ -241,9 +243,12 @@ impl TransactionClient {
     /// writer. Returns whether the transaction is alive but will commit above `read_ts`.
     pub async fn resolve_or_push(&self, lock: &LockInfo, read_ts: u64) -> Result<bool> {
         let mut budget = self.shared.router.budget(CALL, Effect::Checked);
-        let attempt = self
-            .shared
-            .try_resolve(&mut budget, lock, Caller::Transaction(read_ts));
+        let attempt = self.shared.try_resolve(
+            &mut budget,
+            lock,
+            Others::Unknown,
+            Caller::Transaction(read_ts),
+        );
         Ok(attempt.await? == Resolution::Pushed)
     }
 
@@ -259,7 +264,12 @@ impl TransactionClient {
                 .roll_back_pessimistic(&mut budget, lock, keys)
                 .await;
         }
-        while self.shared.resolve_or_wait(&mut budget, lock, 0).await? != Resolution::Resolved {}
+        while self
+            .shared
+            .resolve_or_wait(&mut budget, lock, Others::Unknown, 0)
+            .await?
+            != Resolution::Resolved
+        {}
         Ok(())
     }
 }

@@ -17,9 +17,9 @@ use crate::error::Result;
 use crate::planted::{self, Planted};
 use crate::routing::retry::{Retry, RetryBudget, Wait};
 use crate::tso::Timestamp;
+use crate::txn::Shared;
 use crate::txn::error::is_below_safe_point;
 use crate::txn::outcome::CommitOutcome;
-use crate::txn::{Shared, without_effect};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -47,14 +47,14 @@ impl Shared {
             let commit = self
                 .force_status(&mut budget, &lock)
                 .await
-                .map_err(without_effect)?;
+                .map_err(|error| budget.without_effect(error))?;
             if commit != 0 {
                 return Ok(CommitOutcome::Committed(Timestamp::from_version(commit)));
             }
             if self
                 .may_be_collected(&mut budget, primary, start)
                 .await
-                .map_err(without_effect)?
+                .map_err(|error| budget.without_effect(error))?
             {
                 return Ok(CommitOutcome::TooOldToKnow);
             }

@@ -10,6 +10,9 @@
 //! start timestamp. A lock whose primary can never decide it, such as a key that is too long or one that names
 //! yet another primary, is rolled back after its TTL. Otherwise it would hold back GC for ever.
 //!
+//! One request resolves all locks that a transaction of moderate size has in a region. For a huge transaction that would take
+//! longer than a call may wait, so the caller resolves only the locks that are in its own way.
+//!
 //! For example, a reader at 30 meets a lock on `z`, whose transaction started at 10 with the primary `a`:
 //!
 //! | state of `a` | result |
@@ -29,7 +32,7 @@ pub(super) use status_cache::StatusCache;
 use super::Shared;
 use crate::error::{LOCKED, Result, quote};
 use crate::planted::{self, Planted};
-use crate::routing::retry::RetryBudget;
+use crate::routing::retry::{Effect, RetryBudget};
 use async_commit::AsyncStatus;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -45,8 +48,10 @@ use yadkv_proto::time::ts_elapsed;
 use yadkv_proto::transaction::{self, LIFE_MAX, is_backup_overdue};
 use yadkv_proto::ts::Ts;
 
-/// A transaction with more keys has all its locks in a region resolved by one request.
-pub(super) const SMALL_TXN_KEYS: u64 = 16;
+/// The locks of a transaction with at most this many keys are resolved one by one.
+const SMALL_TXN_KEYS: u64 = 16;
+/// A transaction with more keys is huge. A store resolves this many in 16 Raft entries.
+const MODERATE_TXN_KEYS: u64 = 4096;
 const KEYSPACE_PREFIX_BYTES: usize = 4;
 
 /// The party on whose behalf a lock is resolved.
@@ -58,6 +63,28 @@ pub(super) enum Caller {
     /// declared the transaction expired.
     #[cfg_attr(not(feature = "internal"), expect(dead_code))]
     Store,
+}
+
+/// The other locks that the caller has met together with the one that it resolves.
+#[derive(Clone, Copy)]
+pub(super) enum Others<'a> {
+    /// The errors of the same responses, which may include that lock.
+    Listed(&'a [KeyError]),
+    /// The caller may meet any lock of the region next.
+    Unknown,
+}
+
+impl Others<'_> {
+    pub(super) const NONE: Self = Self::Listed(&[]);
+}
+
+/// Returns whether resolving this lock also resolves the listed [`Others`] of its transaction in its region.
+pub(super) fn resolves_others(lock: &LockInfo) -> bool {
+    lock.txn_size > SMALL_TXN_KEYS
+}
+
+pub(super) fn is_huge(lock: &LockInfo) -> bool {
+    lock.txn_size > MODERATE_TXN_KEYS
 }
 
 /// A transaction's status according to its primary key.
@@ -97,6 +124,7 @@ impl Shared {
         self: &'a Arc<Self>,
         budget: &'a mut RetryBudget,
         lock: &'a LockInfo,
+        others: Others<'a>,
         caller: Caller,
     ) -> BoxFuture<'a, Result<Resolution>> {
         Box::pin(async move {
@@ -108,20 +136,63 @@ impl Shared {
                     Err(resolution) => return Ok(resolution),
                 },
             };
-            let keys = if lock.txn_size > SMALL_TXN_KEYS || matches!(caller, Caller::Store) {
+            let listed = match others {
+                Others::Listed(errors) if is_huge(lock) => Some(errors),
+                Others::Listed(_) | Others::Unknown => None,
+            };
+            let covers_region = resolves_others(lock) && listed.is_none();
+            let keys = if covers_region || matches!(caller, Caller::Store) {
                 Vec::new()
             } else {
                 vec![lock.key.clone()]
             };
             if is_pessimistic(lock) {
                 self.roll_back_pessimistic(budget, lock, keys).await?;
-            } else {
-                self.statuses.insert(lock, commit);
-                // It makes no difference if another resolver removed the lock first.
-                self.resolve_locks(budget, lock, keys, commit).await?;
+                return Ok(Resolution::Resolved);
+            }
+            self.statuses.insert(lock, commit);
+            // It makes no difference to the caller if another resolver removed the lock first.
+            let is_accepted = self.resolve_locks(budget, lock, keys, commit).await?;
+            if is_accepted && let Some(errors) = listed {
+                self.resolve_listed(budget, lock, errors, commit).await?;
             }
             Ok(Resolution::Resolved)
         })
+    }
+
+    /// Commits or rolls back the other locks of a lock's transaction among these errors.
+    async fn resolve_listed(
+        &self,
+        budget: &mut RetryBudget,
+        lock: &LockInfo,
+        errors: &[KeyError],
+        commit: u64,
+    ) -> Result<()> {
+        // The status holds only for prewritten locks that name the same primary key.
+        let shares_status = |other: &&LockInfo| {
+            other.lock_version == lock.lock_version
+                && other.primary_lock == lock.primary_lock
+                && other.key != lock.key
+                && !is_pessimistic(other)
+        };
+        let locks = errors.iter().filter_map(|error| error.locked.as_deref());
+        let keys = Vec::from_iter(locks.filter(shares_status).map(|other| other.key.clone()));
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let router = &self.router;
+        let mut step = router.budget(budget.call, Effect::Checked).within(budget);
+        let make = |context, keys| resolve_request(context, keys, lock, commit);
+        let sent = router.send_all(&mut step, keys, make, &|_, _| {}).await;
+        // A store that rejects the status leaves the locks. The caller meets one of them again, and then learns why.
+        sent.map_err(|error| step.without_effect(error))?;
+        budget.adopt(&step);
+        Ok(())
+    }
+
+    /// Returns whether the client knows that a lock's transaction has ended, so that resolving it needs no wait.
+    pub(super) fn has_ended(&self, lock: &LockInfo) -> bool {
+        self.statuses.get(lock).is_some()
     }
 
     /// Removes a pessimistic lock, or without keys all such locks in its region. Locks that the transaction has taken since stay.
@@ -331,11 +402,12 @@ impl Shared {
         self: &'a Arc<Self>,
         budget: &'a mut RetryBudget,
         lock: &'a LockInfo,
+        others: Others<'a>,
         read_ts: u64,
     ) -> BoxFuture<'a, Result<Resolution>> {
         Box::pin(async move {
             let resolution = self
-                .try_resolve(budget, lock, Caller::Transaction(read_ts))
+                .try_resolve(budget, lock, others, Caller::Transaction(read_ts))
                 .await?;
             if resolution == Resolution::Alive {
                 let text = format!(
