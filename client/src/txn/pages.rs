@@ -79,7 +79,10 @@ impl Pages {
                 let error = response.pairs[position].error.as_ref()?;
                 // Ending the page at each of a huge transaction's locks would resolve only a few in each request.
                 let is_abandoned = |lock: &LockInfo| is_huge(lock) && shared.has_ended(lock);
-                let goes_first = position == 0 || error.locked.as_deref().is_some_and(is_abandoned);
+                // The page is read again afterwards, which is not worth it for a few locks at its end.
+                let is_early = position < response.pairs.len() / 2;
+                let goes_first = position == 0
+                    || (is_early && error.locked.as_deref().is_some_and(is_abandoned));
                 goes_first.then(|| error.clone())
             });
             if let Some(error) = response.error.take().or(of_pair) {

@@ -155,11 +155,12 @@ impl Transaction {
             .into_iter()
             .filter(|lock| lock.lock_version != start)
         {
-            // Nobody else may ever resolve the lock of a dead consumer, or that of a dead producer, whose key the scan lacks.
-            if has_expired(&lock, version) {
-                keys.insert(lock.key);
-            } else {
+            if !has_expired(&lock, version) {
                 keys.remove(&lock.key);
+            } else if lock.lock_type() != Op::PessimisticLock {
+                // Nobody else may ever resolve the lock of a dead producer, whose key the scan lacks. A pessimistic lock
+                // has no value, so it matters only on a key that the scan has found.
+                keys.insert(lock.key);
             }
         }
         Ok(keys.into_iter().collect())

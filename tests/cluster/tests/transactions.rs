@@ -11,8 +11,11 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use yadkv_client::{Client, Error, Options, ScanOptions, TransactionClient, TransactionError};
-use yadkv_proto::kvrpcpb::{ApiVersion, CommitRequest, Context, Mutation, PrewriteRequest};
+use yadkv_proto::kvrpcpb::{
+    ApiVersion, CommitRequest, Context, Mutation, Op, PessimisticLockRequest, PrewriteRequest,
+};
 use yadkv_proto::tikvpb::tikv_client::TikvClient;
+use yadkv_proto::ts::Ts;
 use yadkv_test_kit::backup::txn_pairs;
 use yadkv_test_kit::bank::{self, Tellers};
 use yadkv_test_kit::poll::wait_for;
@@ -368,6 +371,45 @@ async fn a_call_resolves_only_those_locks_of_a_huge_transaction_that_are_in_its_
     assert_eq!(locks().await, 2 * PART - 2);
     let calls = resolve_calls(&cluster);
     assert!(calls < 100.0, "{calls}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumer_passes_the_expired_locks_of_absent_keys_without_a_request_for_each() {
+    let cluster = Cluster::start(&["schedule.balance_leaders=false"]);
+    let client = regions::connect(&cluster).await;
+    let transactions = client.transactions();
+    let producer = transactions.begin().await.unwrap();
+    producer.put("k/job", "1").unwrap();
+    producer.commit().await.unwrap();
+    let (mut tikv, context) = connect_to_leader(&client, b"x\0\0\0k").await;
+    let start_version = client.timestamp().await.unwrap().version();
+    let lock = |number| Mutation {
+        op: Op::PessimisticLock as i32,
+        key: format!("x\0\0\0k/{number:03}").into(),
+        ..Default::default()
+    };
+    let locked = tikv.kv_pessimistic_lock(PessimisticLockRequest {
+        context,
+        mutations: (0..500).map(lock).collect(),
+        primary_lock: lock(0).key,
+        start_version,
+        for_update_ts: start_version,
+        lock_ttl: 1,
+        ..Default::default()
+    });
+    assert_eq!(locked.await.unwrap().into_inner().errors, []);
+    wait_for("the locks have expired", async || {
+        let now = Ts(client.timestamp().await.unwrap().version());
+        (now.physical_ms() > Ts(start_version).physical_ms() + 1).then_some(())
+    })
+    .await;
+
+    let consumer = transactions.begin().await.unwrap();
+    let jobs = consumer.scan_skip_locked("k/", 1).await.unwrap();
+    assert_eq!(jobs[0].key, "k/job");
+    let name = "yadkv_store_request_seconds_count{call=\"KvPessimisticLock\"} ";
+    let calls = cluster.metric(name).unwrap();
+    assert!(calls < 10.0, "{calls}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
