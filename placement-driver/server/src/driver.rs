@@ -18,6 +18,7 @@ use crate::service::heartbeats::Streams;
 use crate::transport::Outgoing;
 use crossbeam::channel::{Select, TryRecvError};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -146,7 +147,9 @@ impl Driver {
     /// Handles inputs and runs the Ready loop at once, so that responses do not wait for background
     /// work.
     fn handle_inputs(&mut self, first: Input) -> Result<(), Fatal> {
-        let rest = std::iter::from_fn(|| self.inbox.try_recv().ok()).take(INPUTS_MAX);
+        // Each response admits another request, which must not keep the ticks and Raft's messages waiting.
+        let waiting = self.inbox.raft.len() + self.inbox.inputs.len();
+        let rest = std::iter::from_fn(|| self.inbox.try_recv().ok()).take(waiting.min(INPUTS_MAX));
         for (input, now) in timed(std::iter::once(first).chain(rest)) {
             self.member.handle(input, now);
         }
@@ -237,6 +240,8 @@ impl Driver {
             members: self.members.clone(),
             member_id_bound: self.member.cluster().member_id_bound(),
         };
+        let regions = self.member.cluster().regions().len();
+        self.inbox.regions.store(regions, Ordering::Relaxed);
         self.metrics.update(&self.member);
         self.export_snapshot_stats();
         self.state.send_if_modified(|published| {

@@ -7,6 +7,7 @@ use crate::metrics::{INBOX_FULL, Metrics};
 use crossbeam::channel::{Receiver, Sender, TryRecvError, TrySendError};
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use yadkv_fair::Held;
@@ -71,6 +72,7 @@ pub struct Handle {
     /// One permit per region heartbeat in flight.
     permits: Arc<Semaphore>,
     state: watch::Receiver<State>,
+    regions: Arc<AtomicUsize>,
     metrics: Metrics,
 }
 
@@ -256,6 +258,11 @@ impl Handle {
         self.state.borrow().members.clone()
     }
 
+    /// Returns the number of regions that the member knows.
+    pub fn region_count(&self) -> usize {
+        self.regions.load(Ordering::Relaxed)
+    }
+
     /// Subscribes to the member's status.
     pub fn state(&self) -> watch::Receiver<State> {
         self.state.clone()
@@ -283,6 +290,8 @@ pub struct Inbox {
     pub inputs: Receiver<Input>,
     /// Region heartbeats, which a thousand stores may send at once.
     pub heartbeats: Receiver<Input>,
+    /// The number of regions. It is not part of [`State`], whose changes wake every stream.
+    pub regions: Arc<AtomicUsize>,
 }
 
 impl Inbox {
@@ -297,6 +306,7 @@ pub fn inbox(metrics: &Metrics) -> (Handle, Inbox, watch::Sender<State>) {
     let (raft, messages) = crossbeam::channel::bounded(INBOX);
     let (inbox, inputs) = crossbeam::channel::bounded(INBOX);
     let (sender, reports) = crossbeam::channel::bounded(INBOX);
+    let regions = Arc::new(AtomicUsize::new(0));
     let (state, watched) = watch::channel(State::default());
     (
         Handle {
@@ -305,12 +315,14 @@ pub fn inbox(metrics: &Metrics) -> (Handle, Inbox, watch::Sender<State>) {
             heartbeats: sender,
             permits: Arc::new(Semaphore::new(INBOX)),
             state: watched,
+            regions: regions.clone(),
             metrics: metrics.clone(),
         },
         Inbox {
             raft: messages,
             inputs,
             heartbeats: reports,
+            regions,
         },
         state,
     )

@@ -26,6 +26,7 @@ pub mod handle;
 pub mod http;
 mod http_client;
 pub mod join;
+mod listener;
 pub mod member_status;
 pub mod metrics;
 pub mod node;

@@ -15,6 +15,7 @@ use crate::handle::{self, Handle};
 use crate::http::{self, Http, KeyFormat, console, history};
 use crate::join;
 use crate::join::JoinError;
+use crate::listener::{self, DRAIN_TIMEOUT};
 use crate::metrics::cluster::Cluster;
 use crate::metrics::{self, Metrics};
 use crate::online::{self, Settings};
@@ -30,7 +31,6 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
-use tonic::transport::Server;
 use yadkv_access_server::cross_site::{Guard, require_grpc};
 use yadkv_access_server::loopback_only::LocalOnly;
 use yadkv_access_server::{CannotEnforce, Gate, Principal};
@@ -38,7 +38,6 @@ use yadkv_metrics::MetricRegistry;
 use yadkv_placement_core::{Config as CoreConfig, ConfigError, Fatal, Member};
 use yadkv_proto::etcdserverpb::cluster_server::ClusterServer;
 use yadkv_proto::etcdserverpb::kv_server::KvServer;
-use yadkv_proto::grpc::CANCELLED_STREAMS_MAX;
 use yadkv_proto::keyspacepb::keyspace_server::KeyspaceServer;
 use yadkv_proto::pdpb::pd_server::PdServer;
 use yadkv_proto::yadkvpb::placement_server::PlacementServer;
@@ -48,13 +47,8 @@ use yadkv_tls::{LoadError, Protocol, Tls};
 /// The size limit of a request, such as a Raft frame or a large batch of keys. tonic rejects larger
 /// and malformed messages.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// The open calls of one connection. Further ones wait in the client. Each call is a task, and the runtime serves those in
-/// order, so thousands would hold up Raft's messages until the leader is deposed.
-const STREAMS_MAX: u32 = 128;
 /// The time allowed for a leader transfer during graceful shutdown.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
-/// The time allowed for requests in flight during shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reason why the server stopped.
 #[derive(Debug, thiserror::Error)]
@@ -193,7 +187,7 @@ pub async fn run(
         (leave, stop.clone()),
     );
     let served = tokio::select! {
-        served = serving => served,
+        () = serving => Ok(()),
         failure = gate.failure() => Err(failure.into()),
     };
     let ended = shut_down(stop, tasks, driven).await;
@@ -355,7 +349,7 @@ async fn serve(
     ),
     keys: KeyFormat,
     (leave, stop): (CancellationToken, CancellationToken),
-) -> Result<(), NodeError> {
+) {
     let handle = service.dispatcher.handle.clone();
     let tasks = service.tasks.clone();
     let etcd = Etcd {
@@ -399,22 +393,5 @@ async fn serve(
         .add_service(health);
     let gate = http.dispatcher.gate.clone();
     let router = router(routes, http::routes(http).merge(more), guard, gate);
-    let serving = Server::builder()
-        .accept_http1(true)
-        .max_concurrent_streams(STREAMS_MAX)
-        .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))
-        .add_routes(Routes::from(router))
-        .serve_with_incoming_shutdown(
-            tls.incoming(listener, Protocol::Both).into_stream(),
-            stop.clone().cancelled_owned(),
-        );
-    let mut serving = std::pin::pin!(serving);
-    let failed = |error: tonic::transport::Error| NodeError::Serve(error.to_string());
-    tokio::select! {
-        served = &mut serving => return served.map_err(failed),
-        () = stop.cancelled() => {}
-    }
-    // Clients that never close their connections must not block shutdown.
-    let drained = tokio::time::timeout(DRAIN_TIMEOUT, serving).await;
-    drained.map_or(Ok(()), |served| served.map_err(failed))
+    listener::serve(tls.incoming(listener, Protocol::Both), router, stop).await;
 }

@@ -23,17 +23,19 @@ const TIMESTAMPS_PER_SECOND: f64 = 4_096_000.0;
 /// A larger request is invalid, and gets its error without a delay.
 const COUNT_MAX: u32 = Ts::PER_MS as u32;
 
-/// The number of all connections' requests in the driver, which leaves half of its queue to the member's own inputs.
+/// The number of all connections' short requests in the driver, which leaves about half of its queue to the member's own inputs.
 const QUEUED_MAX: usize = 8192;
 /// The amount of a request in the budget. It is too large to be granted beyond the budget.
 const REQUEST_AMOUNT: usize = 16 << 10;
-/// A lookup counts as one more request for each such number of regions that it may visit, up to [`SCAN_REQUESTS_MAX`].
+/// A lookup counts as one more request for each such number of regions that it may visit.
 const REGIONS_PER_REQUEST: usize = 8;
-const SCAN_REQUESTS_MAX: usize = QUEUED_MAX / 2;
+/// The requests that all long lookups in the driver may count as. Timestamps wait behind those, so they must be few.
+const LONG_LOOKUPS_MAX: usize = 256;
 
 pub struct Shares {
     tenants: PerTenant<Share>,
     queue: Budget,
+    long_lookups: Budget,
 }
 
 impl Default for Shares {
@@ -41,13 +43,9 @@ impl Default for Shares {
         Self {
             tenants: PerTenant::default(),
             queue: Budget::new(QUEUED_MAX * REQUEST_AMOUNT),
+            long_lookups: Budget::new(LONG_LOOKUPS_MAX * REQUEST_AMOUNT),
         }
     }
-}
-
-fn amount_of(request: &PdRequest) -> usize {
-    let regions = regions_visited(request);
-    (1 + regions / REGIONS_PER_REQUEST).min(SCAN_REQUESTS_MAX) * REQUEST_AMOUNT
 }
 
 struct Share {
@@ -87,8 +85,14 @@ impl LeaderDispatcher {
         request: &PdRequest,
     ) -> Result<Permit, Status> {
         let _of_tenant = self.admit_tenant(principal, request).await?;
-        let share = self.shares.queue.share(&principal.client);
-        let amount = amount_of(request);
+        let regions = regions_visited(request, self.handle.region_count());
+        let budget = if regions < REGIONS_PER_REQUEST {
+            &self.shares.queue
+        } else {
+            &self.shares.long_lookups
+        };
+        let share = budget.share(&principal.client);
+        let amount = (1 + regions / REGIONS_PER_REQUEST) * REQUEST_AMOUNT;
         if !share.has_room_for(amount) {
             share.note_held_back(Resource::Requests);
         }

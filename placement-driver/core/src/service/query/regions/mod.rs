@@ -164,10 +164,12 @@ fn too_many_lookups(ctx: &QueryContext<'_>) -> Option<ResponseHeader> {
 }
 
 /// Returns the most regions that a lookup of several can visit, and 0 for any other request.
-pub fn regions_visited(request: &PdRequest) -> usize {
+pub fn regions_visited(request: &PdRequest, region_count: usize) -> usize {
     match request {
-        PdRequest::ScanRegions(scan) => limit(scan.limit),
-        PdRequest::BatchScanRegions(scan) => limit(scan.limit).max(scan.ranges.len()),
+        PdRequest::ScanRegions(scan) => limit(scan.limit).min(region_count),
+        PdRequest::BatchScanRegions(scan) => {
+            limit(scan.limit).min(region_count).max(scan.ranges.len())
+        }
         PdRequest::QueryRegion(query) => query.keys.len() + query.prev_keys.len() + query.ids.len(),
         _ => 0,
     }
