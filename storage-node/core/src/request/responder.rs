@@ -67,6 +67,11 @@ pub trait Caller: Send {
         Box::new(())
     }
 
+    /// Returns false if the response of a scan would probably be discarded, because the client is not reading fast enough.
+    fn may_start_scan(&self) -> bool {
+        true
+    }
+
     /// Reserves memory for a response of `bytes` in total. Called repeatedly as the response grows.
     fn reserve(&self, bytes: usize) -> Result<(), ReserveError> {
         if bytes <= RESPONSE_BYTES_MAX {

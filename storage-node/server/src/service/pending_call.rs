@@ -235,6 +235,10 @@ impl<D: Deliver> Caller for PendingCall<D> {
         Box::new(turn)
     }
 
+    fn may_start_scan(&self) -> bool {
+        self.budget.may_start_scan()
+    }
+
     fn reserve(&self, bytes: usize) -> Result<(), ReserveError> {
         if bytes > self.budget.large_bytes_max() {
             return Err(ReserveError::TooLarge);

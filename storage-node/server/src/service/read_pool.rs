@@ -4,6 +4,7 @@
 //! and threads of their own, so that no other request waits behind one.
 
 use super::job_queue::JobQueue;
+use super::response_budget;
 use crate::clock;
 use crate::metrics::Metrics;
 use crate::pauses;
@@ -13,6 +14,7 @@ use tokio::sync::mpsc;
 use yadkv_engine::Engine;
 use yadkv_engine::pauses::HandOver;
 use yadkv_fair::{Client, ClientId, Resource};
+use yadkv_proto::errorpb;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::overload;
 use yadkv_proto::time::Moment;
@@ -73,14 +75,26 @@ impl ReadJob {
         }
     }
 
+    fn has_room_for_response(&self) -> bool {
+        let caller = match self {
+            Self::Lease(_, task) => task.responder.caller(),
+            Self::Confirmed(read) => read.responder.caller(),
+            Self::Scheduled(_) => None,
+        };
+        caller.is_none_or(|caller| caller.may_start_scan())
+    }
+
     fn refuse(self) {
         if let Some(client) = self.client() {
             client.note_held_back(Resource::Requests);
         }
-        let busy = || overload::error("the read has waited too long for a thread");
+        self.reject(overload::error("the read has waited too long for a thread"));
+    }
+
+    fn reject(self, busy: errorpb::Error) {
         match self {
-            Self::Lease(_, task) => task.responder.reject(busy()),
-            Self::Confirmed(read) => read.responder.reject(busy()),
+            Self::Lease(_, task) => task.responder.reject(busy),
+            Self::Confirmed(read) => read.responder.reject(busy),
             Self::Scheduled(work) => work.reject_busy(),
         }
     }
@@ -226,6 +240,10 @@ impl ReadThread {
             tracing::warn!(%error, "a scan thread keeps its priority, so scans may slow other requests");
         }
         while let Some(job) = next_job(&self.pool.scans, number) {
+            if !job.has_room_for_response() {
+                job.reject(response_budget::exhausted());
+                continue;
+            }
             // Scans differ a thousandfold in their cost, which no request shows.
             let client = job.client().cloned();
             let began = clock::moment();

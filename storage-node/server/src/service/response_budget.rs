@@ -5,6 +5,9 @@
 //! `ServerIsBusy`. A write's response is never replaced, because its outcome stands, so a connection without room for a
 //! small response gets `ServerIsBusy` for its new requests instead.
 //!
+//! A client that reads more slowly than the store scans would have most of its scans built and then discarded. After one
+//! such loss, its scans therefore do not start while it has no room for a response of that size.
+//!
 //! One response above [`RESPONSE_BYTES_MAX`] may exist at a time, with up to half of
 //! `store.memory` clamped to [`LARGE_BYTES`]. A second one gets `ServerIsBusy`.
 //!
@@ -42,6 +45,8 @@ pub struct ResponseBudget(Arc<Account>);
 struct Account {
     client: Client,
     outbox: Arc<Outbox>,
+    /// The size of the last scan that was discarded, or of a smaller one since then. It is 0 before the first.
+    scan_bytes: AtomicUsize,
     store: Arc<StoreWide>,
 }
 
@@ -171,6 +176,7 @@ impl ResponseBudget {
         Self(Arc::new(Account {
             client: client.clone(),
             outbox: store.unsent.open(client),
+            scan_bytes: AtomicUsize::new(0),
             store,
         }))
     }
@@ -225,6 +231,12 @@ impl ResponseBudget {
         self.0.outbox.check_room(content + OVERHEAD_BYTES)
     }
 
+    /// Returns false if the response of a scan would probably be discarded.
+    pub fn may_start_scan(&self) -> bool {
+        let bytes = self.0.scan_bytes.load(Ordering::Relaxed);
+        bytes == 0 || self.check_room(bytes)
+    }
+
     /// Charges an empty response.
     pub fn empty(&self) -> Charge {
         self.hold(0)
@@ -249,7 +261,13 @@ impl ResponseBudget {
             return (response, charge);
         };
         if let Some(held) = self.0.outbox.try_hold(bytes + OVERHEAD_BYTES) {
+            if kind.is_scan() && response.region_error().is_none() {
+                self.0.scan_bytes.fetch_min(bytes, Ordering::Relaxed);
+            }
             return (response, Charge::new(held));
+        }
+        if kind.is_scan() && response.region_error().is_none() {
+            self.0.scan_bytes.store(bytes, Ordering::Relaxed);
         }
         let rejected = kind.rejected(exhausted());
         let charge = self.hold(rejected.encoded_len());
@@ -265,7 +283,7 @@ pub fn exhausted() -> errorpb::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use yadkv_proto::kvrpcpb::{RawCasResponse, RawGetResponse};
+    use yadkv_proto::kvrpcpb::{KvPair, RawCasResponse, RawGetResponse, RawScanResponse};
 
     fn found(bytes: usize) -> StoreResponse {
         StoreResponse::RawGet(RawGetResponse {
@@ -306,6 +324,38 @@ mod tests {
         assert_eq!(budget.held(), 0);
         let (small, _fourth) = budget.charge(found(900), read, None);
         assert!(!is_busy(&small), "all bytes were given back");
+    }
+
+    #[test]
+    fn after_a_discarded_scan_no_other_starts_until_there_is_room() {
+        let budget = ResponseBudget::new(4 << 20, 0, 1);
+        let scan = || {
+            let pair = KvPair {
+                value: vec![0; 100_000].into(),
+                ..Default::default()
+            };
+            let response = StoreResponse::RawScan(RawScanResponse {
+                kvs: vec![pair],
+                ..Default::default()
+            });
+            let (response, charge) = budget.charge(response, Some(Kind::RawScan), None);
+            response.region_error().is_none().then_some(charge)
+        };
+        let mut unsent = Vec::from_iter(std::iter::from_fn(scan));
+        assert!(!budget.may_start_scan());
+        assert!(budget.check_room(0), "small responses still pass");
+        let other = budget.open(&Client::new(yadkv_fair::ClientId(1)));
+        assert!(other.may_start_scan());
+
+        // The refusal of a scan is no small scan.
+        let refusal = Kind::RawScan.rejected(exhausted());
+        drop(budget.charge(refusal, Some(Kind::RawScan), None));
+        assert!(!budget.may_start_scan());
+
+        unsent.pop();
+        assert!(budget.may_start_scan());
+        unsent.push(scan().expect("there is room for one"));
+        assert!(!budget.may_start_scan());
     }
 
     #[test]
