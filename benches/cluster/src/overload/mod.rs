@@ -20,6 +20,8 @@ use yadkv_test_kit::Cluster;
 /// The capacity is the best result of these numbers of tasks.
 const CLOSED_TASKS: [usize; 2] = [16, 64];
 const CLOSED_TIME: Duration = Duration::from_secs(4);
+/// An empty store has nothing to compact, and takes twice the writes that it can sustain. They run for this long first.
+const WARM_UP: Duration = Duration::from_secs(20);
 /// A split and a transfer of a leader count as elections, so they are prevented.
 const SETTINGS: [&str; 4] = [
     "store.memory=256MiB",
@@ -77,7 +79,11 @@ fn measure_case(
     cluster.wait_for_leader_balance();
     let runtime = Runtime::new().expect("a runtime");
     let sender = Arc::new(runtime.block_on(Sender::prepare(&cluster, load, via)));
-    let rates = CLOSED_TASKS.map(|tasks| runtime.block_on(closed_loop(&sender, tasks)));
+    if !matches!(load, Load::Scans) {
+        runtime.block_on(closed_loop(&sender, CLOSED_TASKS[1], WARM_UP));
+    }
+    let rates =
+        CLOSED_TASKS.map(|tasks| runtime.block_on(closed_loop(&sender, tasks, CLOSED_TIME)));
     let capacity = rates.into_iter().fold(0.0, f64::max);
     let elections = || cluster.metric("yadkv_store_raft_elections_total");
     let elections_before = elections().expect("the stores respond");
@@ -173,13 +179,13 @@ async fn open_loop(sender: &Arc<Sender>, capacity: f64, factor: f64) -> Vec<Call
 }
 
 /// Returns the calls per second.
-async fn closed_loop(sender: &Arc<Sender>, tasks: usize) -> f64 {
+async fn closed_loop(sender: &Arc<Sender>, tasks: usize, time: Duration) -> f64 {
     let start = Instant::now();
     let task = |_| {
         let sender = sender.clone();
         tokio::spawn(async move {
             let mut succeeded = 0_u32;
-            while start.elapsed() < CLOSED_TIME {
+            while start.elapsed() < time {
                 succeeded += u32::from(sender.send().await);
             }
             succeeded
