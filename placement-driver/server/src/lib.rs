@@ -3,7 +3,7 @@
 //! [`node::run`] starts a member. Clients, stores and other members all use its one port.
 //!
 //! ```text
-//!              one port: gRPC (HTTP/2) and HTTP/1.1
+//!     listener: one port for gRPC (HTTP/2) and HTTP/1.1
 //!  service/ streams   http   transport (Raft of the other members)
 //!        \      |      |      /            ▲
 //!         ▼     ▼      ▼     ▼             │ frames
