@@ -71,6 +71,7 @@ pub(super) enum Others<'a> {
     /// The errors of the same responses, which may include that lock.
     Listed(&'a [KeyError]),
     /// The caller may meet any lock of the region next.
+    #[cfg_attr(not(feature = "internal"), expect(dead_code))]
     Unknown,
 }
 
